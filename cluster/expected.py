@@ -37,6 +37,8 @@ class BoardSpec:
     def document(self) -> dict[str, Any]:
         """The body of the PUT that defines it."""
         document: dict[str, Any] = {"rule": self.rule, "order": self.order, "ties": self.ties}
+        if self.rule in ("distinct", "unique", "trend"):
+            document["members"] = "players"
         if self.grow_only:
             document["grow_only"] = True
         if self.score is not None:

@@ -262,7 +262,7 @@ REMOVAL = (
     Query("reason", "string", "Reason that `explain` shows, up to 256 bytes."),
 )
 CORRECTED_WINDOW = Query(
-    "window", "string", "Window name or ID. Defaults to all that contain `at`."
+    "window", "string", "Window name or ID. Required if the board has several windows."
 )
 REBUILD_ID = Query("id", "string", "ID of a rebuild whose progress to include.")
 READY_FOR = Query(

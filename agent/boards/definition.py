@@ -43,7 +43,7 @@ from agent.boards.windows.spec import (
 from agent.boards.windows.spec import check as check_window
 from agent.crdt import body
 from agent.crdt.result import BEST_OF_MAX
-from agent.crdt.space import ITEM_SHAPE
+from agent.crdt.space import COUNTERS_BOARD, ITEM_SHAPE
 from agent.durations import DURATION, duration_text, parse_duration
 from agent.entry import DecimalAmount, Numbers, Whole
 from agent.errors import Conflict, Malformed, OutOfRange, TooLarge
@@ -119,7 +119,8 @@ class Definition(
     - `review`: keep certified windows out of the feed until they are approved (`manual`), or for
       at most a duration.
     - `members`: `items` if the members are posts, puzzles or the like. Erasures, global bans and
-      profiles then do not apply to them. It is fixed when the board is created.
+      profiles then do not apply to them. It is fixed when the board is created. The rules
+      `distinct`, `unique` and `trend` require it then; the others default to `players`.
     """
 
     rule: Rule
@@ -150,7 +151,7 @@ class Definition(
     groups: Groupings | None = None
     public: bool = False
     review: str | None = None
-    members: Members = "players"
+    members: Members | None = None
 
     @property
     def rule_type(self) -> type[ScoringRule]:
@@ -189,6 +190,11 @@ class Definition(
         if self.decimals:
             return format_of(int(self.decimals) + self.rule_type.extra_decimals)
         return self.entry_format if self.columns else INTEGERS
+
+    @property
+    def requires_members(self) -> bool:
+        """Whether a new board must name `members`, because its rule often ranks items."""
+        return self.rule_type.has_actors or self.rule_type.sketched
 
     @property
     def low(self) -> bool:
@@ -278,7 +284,7 @@ class Definition(
         return [(series, at < windows) for at, series in enumerate(all_series(self.windows))]
 
 
-COUNTERS = "counters"
+COUNTERS = COUNTERS_BOARD
 """The built-in board behind /v1/counters."""
 
 COUNTERS_DEFINITION = Definition(rule="sum", ties="member")
@@ -342,6 +348,7 @@ def check(definition: Definition) -> Definition:
         bands=checked_bands(definition.bands),
         groups=_checked_groups(definition, windows),
         review=_review(definition),
+        members=None if definition.members == "players" else definition.members,
     )
 
 
@@ -521,12 +528,33 @@ def shape_of(definition: Definition, series: Series, first_ends: FirstEnds | Non
     return prefix + hashlib.blake2b(packed, digest_size=8).digest()[len(prefix) :]
 
 
+def with_members(new: Definition, current: Definition | None) -> Definition:
+    """Complete a requested definition that omits `members`. `current` is None for a new board.
+
+    Raises:
+        Malformed: the rule requires a choice that has not been made for this board.
+    """
+    if new.members is not None:
+        return new
+    if current is not None and (current.members or current.requires_members):
+        return msgspec.structs.replace(new, members=current.members)
+    if new.requires_members:
+        raise Malformed(
+            f"missing; a new board with rule {new.rule!r} requires 'players' or 'items'",
+            field="members",
+            hint="use 'items' for posts, pages and the like. With 'players', erasing or banning a"
+            " user also affects the member with that ID",
+        )
+    return new
+
+
 def check_same_members(old: Definition, new: Definition, board: str) -> None:
     """Reject a change of `members`, even in a reset: a board's bans and archive outlive that."""
     if old.members != new.members:
         raise Conflict(
             "board_conflict",
-            f"members: board {board!r} was created with {old.members!r}, which cannot be changed",
+            f"members: board {board!r} was created with {old.members or 'players'!r}, which"
+            " cannot be changed",
             hint="keep that value, or create a board with another name",
         )
 

@@ -11,8 +11,13 @@ is removed from the tombstone, too.
     member = "key"
     C key       (1, 0, b""): a key for hashing: 16 random bytes
 
-An agent that erases a name uses the least key it knows, and makes one if there is none. So a ring
-has one key, or a few if several regions erased their first name at once.
+An agent that erases a name uses the least key it knows that begins with SPARES_COUNTERS, and makes
+one if there is none. So a ring has few keys, even if several regions erased their first name at
+once.
+
+A tombstone under such a key does not apply to the counter with that name. One under any other key
+was written by 0.10.0 or earlier, and still does, because agents may have deleted the counter. The
+key carries this fact because every copy of a tombstone, including a backup's, has its key.
 
 What belongs to a name is what stands under it as a member, as an actor, or as a candidate.
 On an item board only actors are people. Each cell shows by itself whether it is an item's, so that
@@ -28,7 +33,7 @@ from hashlib import blake2b
 from itertools import count, islice
 from typing import NamedTuple
 
-from agent.boards.bans import ITEM_SCOPE
+from agent.boards.bans import EVERYWHERE, ITEM_SCOPE, board_in
 from agent.boards.buckets import BucketMap, Buckets
 from agent.boards.possible import ASIDE, aside_in
 from agent.config import SHARDS
@@ -37,9 +42,11 @@ from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, name_of, slot_of_name, slot_of_one
 from agent.crdt.space import (
     BANS_SPACE,
+    COUNTERS_BOARD,
     ERASED_SPACE,
     ITEM_SHAPE,
     PROFILES_SPACE,
+    board_prefix,
     holds_items,
     is_own,
 )
@@ -50,8 +57,11 @@ HASH_BYTES = 16
 KEY_BYTES = 16
 CONFIRMED, PURGED = 1, 2  # the major of a confirmation
 KEY_MEMBER = b"key"
+SPARES_COUNTERS = b"\xff" * 4
+"""Begins the keys of erasures that leave counters alone. They sort last, so `key` stays."""
 REDACTED = "~erased"
 """What logs and reports show instead of an erased name."""
+_COUNTERS_PREFIX = board_prefix(COUNTERS_BOARD)
 
 
 class Tombstone(NamedTuple):
@@ -101,6 +111,11 @@ def confirmation_cell(id: bytes, agent: str) -> Key:  # noqa: A002 -- what every
     return (ERASED_SPACE, id, slot_of_name(Kind.ACK, agent))
 
 
+def ban_scope(scope: str) -> str:
+    """The scope whose erasures delete a ban. All bans but those of items belong to the player."""
+    return scope if scope.startswith(ITEM_SCOPE) else EVERYWHERE
+
+
 def names_in(row: Row) -> list[bytes]:
     """The names that a cell may hold: its member, an actor or a candidate. It may be corrupt."""
     slot = row.slot
@@ -126,7 +141,7 @@ class Erasures:
             the other 14 of each, concatenated.
     """
 
-    __slots__ = ("_count", "_ids", "_keys", "_named", "_unfinished")
+    __slots__ = ("_count", "_ids", "_keys", "_named", "_of_counters", "_unfinished")
 
     def __init__(self, finished: Sequence[tuple[int, bytes]] = ()) -> None:
         self._keys: frozenset[bytes] = frozenset()
@@ -136,6 +151,7 @@ class Erasures:
         self._count = sum(len(tails) for _, tails in finished) // (HASH_BYTES - 2)
         # The tombstones with names, counted by the agents that have confirmed them.
         self._named: Counter[frozenset[str]] = Counter()
+        self._of_counters: Erasures | None = None  # computed on first use
 
     def __len__(self) -> int:
         """How many names were erased."""
@@ -145,6 +161,7 @@ class Erasures:
         """The same erasures, for `take`."""
         erasures = copy(self)
         erasures._named = self._named.copy()
+        erasures._of_counters = None
         return erasures
 
     def hashes_since(self, before: Erasures) -> HashChanges | None:
@@ -172,6 +189,7 @@ class Erasures:
 
     def take(self, row: Row) -> None:
         """Take over one changed cell; one of another kind is passed over."""
+        self._of_counters = None
         match row.slot[0]:
             case Kind.FLAG if len(row.slot) == 1 + KEY_BYTES:
                 self._keys |= {row.slot[1:]}
@@ -211,8 +229,13 @@ class Erasures:
 
     @property
     def key(self) -> bytes | None:
-        """The key to hash the next name with; None before there is one."""
+        """The key that salts the names in final standings; None before there is one."""
         return min(self._keys, default=None)
+
+    def next_key(self, random: bytes) -> bytes:
+        """The key to hash the next erased name with; a new one from `random` if there is none."""
+        keys = (key for key in self._keys if key.startswith(SPARES_COUNTERS))
+        return min(keys, default=SPARES_COUNTERS + random[len(SPARES_COUNTERS) :])
 
     def find(self, name: bytes) -> Tombstone | None:
         """The tombstone of a name, or None."""
@@ -235,11 +258,24 @@ class Erasures:
 
     def in_scope(self, scope: str) -> Erasures:
         """The erasures that apply to the members of a board or window: none if they are items."""
-        return NO_ERASURES if scope.startswith(ITEM_SCOPE) else self
+        if not self._count or scope.startswith(ITEM_SCOPE):
+            return NO_ERASURES
+        return self.of_counters if board_in(scope) == COUNTERS_BOARD else self
 
     def in_space(self, space: bytes) -> Erasures:
         """As `in_scope`, by a window's space."""
-        return NO_ERASURES if holds_items(space) else self
+        if holds_items(space):
+            return NO_ERASURES
+        return self.of_counters if space.startswith(_COUNTERS_PREFIX) else self
+
+    @property
+    def of_counters(self) -> Erasures:
+        """The erasures that apply to counters. Use it only to look up names."""
+        if self._of_counters is None:
+            erasures = self.copy()
+            erasures._keys = frozenset(k for k in self._keys if not k.startswith(SPARES_COUNTERS))
+            self._of_counters = erasures if erasures._keys else NO_ERASURES
+        return self._of_counters
 
     def tombstone(self, id: bytes) -> Tombstone:  # noqa: A002 -- what everyone calls it
         """A tombstone by its id."""
@@ -291,6 +327,8 @@ class Erasures:
         aside = aside_in(row)
         if aside is not None:
             return self.forbids(aside.row)
+        if row.space.startswith(_COUNTERS_PREFIX):
+            return self.of_counters.closed(row.member)
         kind = row.slot[:1]
         if is_own(row.space) and row.space != PROFILES_SPACE:
             return row.slot[0] == Kind.FLAG and self.closed(row.member) and not is_of_item(row)

@@ -41,7 +41,7 @@ export function Correction({ board: { board, definition, windows }, name, change
           <select name="window">
             ${open.map(({ window }) => html`
               <option key=${window} value=${window}>${windowWords(window)}</option>`)}
-            ${open.length > 1 && html`<option value="">all open windows</option>`}
+            ${removes && open.length > 1 && html`<option value="">all open windows</option>`}
           </select>
         </label>
         ${!removes && fields.map((field) => html`<label key=${field}>New ${field}

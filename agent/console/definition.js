@@ -25,15 +25,26 @@ export function DefinitionForm({ board, tag, changed }) {
   const [preview, setPreview] = useState(null);
   const definition = parsed(text);
   const request = JSON.stringify([name, reset, text]); // a preview applies only to its own request
+  const path = pathOf("boards", name);
   const send = async (query) => {
-    const path = pathOf("boards", name, ...(reset ? ["reset"] : []));
     const headers = tag ? { "If-Match": tag } : {};
-    return (await call(reset ? "POST" : "PUT", path + query, definition, headers)).json();
+    let response;
+    if (!board) response = call("POST", path + query, definition);
+    else if (reset) response = call("POST", `${path}/reset${query}`, definition, headers);
+    else response = call("PATCH", path + query, mergePatch(board.definition, definition), headers);
+    try {
+      return await (await response).json();
+    } catch (problem) {
+      if (board || problem.code !== "board_conflict") throw problem;
+      await call("GET", path).catch(() => Promise.reject(problem));
+      return { board: name, created: false }; // it exists, with other fixed options
+    }
   };
   const look = useChange(async () => setPreview({ request, result: await send("?preview=true") }));
   const save = useChange(async () => {
-    await send("");
-    if (changed) changed();
+    const result = await send("");
+    if (!board && !result.created) setPreview({ request, result });
+    else if (changed) changed();
     else location.hash = boardLink(name);
   });
   const submit = (event) => {
@@ -69,6 +80,13 @@ export function DefinitionForm({ board, tag, changed }) {
       && html`<${Preview} result=${preview.result} isNew=${!board} reset=${reset} save=${save} />`}`;
 }
 
+// The JSON merge patch that turns `before` into `after`: what `after` omits becomes null.
+function mergePatch(before, after) {
+  if (before?.constructor !== Object || after?.constructor !== Object) return after ?? null;
+  const fields = Object.keys({ ...before, ...after });
+  return Object.fromEntries(fields.map((field) => [field, mergePatch(before[field], after[field])]));
+}
+
 function parsed(text) {
   try {
     return JSON.parse(text);
@@ -87,10 +105,12 @@ function fitsControls(definition) {
 
 function Options({ definition, board, fixed, change }) {
   const { rule, order, ties, windows, score, add, bands, groups, review, members, ...others } = definition;
+  const mustChoose = !board && !members && UNTIMED.includes(rule);
   const setRule = (value) => {
     const defaults = Object.keys(RULE_DEFAULTS).filter((field) => others[field] === RULE_DEFAULTS[field]);
     change({
       rule: value,
+      ...(board && UNTIMED.includes(value) && { members: members ?? "players" }),
       ties: UNTIMED.includes(value) && ["first", "last"].includes(ties) ? undefined : ties,
       ...Object.fromEntries(defaults.map((field) => [field, undefined])),
     });
@@ -105,12 +125,10 @@ function Options({ definition, board, fixed, change }) {
       <${Choice} label="Tie-breaking" value=${ties ?? ""}
         options=${[["", "default for this rule"], ...Object.entries(TIES)]}
         set=${(value) => change({ ties: value || undefined })} />
-      <${Choice} label="Members are" value=${members ?? "players"} disabled=${Boolean(board)}
-        options=${[["players", "people"], ["items", "items, such as posts"]]}
-        set=${(value) => change({ members: value === "items" ? value : undefined })} />
+      <${Choice} label="Members are" value=${members ?? (mustChoose ? "" : "players")} disabled=${Boolean(board)}
+        options=${[...(mustChoose ? [["", "choose…"]] : []), ["players", "people"], ["items", "items, such as posts"]]}
+        set=${(value) => change({ members: value || undefined })} />
     </div>
-    ${!board && members !== "items" && UNTIMED.includes(rule) && html`<p class="note">For posts or pages, choose items.
-      ${" "}Otherwise erasing a user also deletes the item with the same ID. This cannot be changed later.</p>`}
     <div class="fields">
       ${(score || !(others.columns || UNTIMED.includes(rule))) && html`<${ScoreRange} range=${score}
         defaults=${fixed && !board.definition.score ? board.score : null}

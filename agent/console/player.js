@@ -227,9 +227,11 @@ export function BanForm({ name, noun, boards, everywhere, change }) {
 export function Erasure({ name, noun }) {
   const path = pathOf("members", name);
   const [merged, setMerged] = useState(null); // as of the preview
+  const [counter, setCounter] = useState(null);
   const look = async () => {
     const preview = await (await call("DELETE", `${path}?dry_run=true`)).json();
     setMerged(preview.merged);
+    setCounter(preview.kept_counter);
     const boards = Object.keys(preview.cells).filter((board) => !board.startsWith("~"));
     return [
       ...boards.map((board) => `all of this ${noun}'s data on ${board}`),
@@ -243,6 +245,7 @@ export function Erasure({ name, noun }) {
   };
   return html`<p>Use erasure for privacy requests. To hide a cheater, use a ban instead.</p>
     <${MergeNotice} merged=${merged} verb="Erase" />
+    ${counter && html`<p class="note">The counter <bdi>${counter}</bdi> is kept.</p>`}
     <${ForGood} button=${html`Erase <bdi>${name}</bdi>`} look=${look} change=${erase} />`;
 }
 

@@ -21,6 +21,7 @@ from agent.limits import WINDOW_BYTES_MAX
 NO_SHAPE = bytes(8)
 ITEM_SHAPE = b"item"
 """Begins the shapes of item boards, so that their cells are recognized without a definition."""
+COUNTERS_BOARD = "counters"
 SPACES_KEPT = 4096  # size of the encoding and decoding caches; a batch of rows has few spaces
 BOARD_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
 _OWN_NAME = re.compile(r"~[a-z0-9._-]{1,63}")

@@ -211,7 +211,7 @@ class Backfill:
             if pairs:
                 self.windows.set_scores(window, filling.key, pairs, change)
             for name, value in zip(part.counters[::2], part.counters[1::2], strict=True):
-                if not self.windows.policy.erased.closed(name):
+                if not self.windows.policy.erased.of_counters.closed(name):
                     change.put(self._writer.client.keys.counter(name), value)
             # Redis stores members once more for each grouping, and their details.
             stored += pairs * (1 + len(filling.board_window.definition.groups or ()))
@@ -239,7 +239,7 @@ class Backfill:
         names = [key.removeprefix(key_names.counter_prefix) for key in keys]
         # Banned counters are in no set, but their values are served.
         policy, scope = self.windows.policy, filling.board_window.scope
-        hidden = [n for n in names if policy.hides(n, scope) and not policy.erased.closed(n)]
+        hidden = [n for n in names if policy.hides(n, scope) and not policy.erases(n, scope)]
         existing = frozenset[bytes]()
         if hidden:
             existing = await self._parts.read(_existing_counters, filling=filling, names=hidden)

@@ -14,6 +14,7 @@ from itertools import repeat
 
 from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.definition import COUNTERS
+from agent.boards.erasures import ban_scope
 from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
 from agent.boards.score_encoding import ScoreEncoding
@@ -430,7 +431,7 @@ def count_ranked(snapshot: SqliteSnapshot, board_window: BoardWindow) -> int:
         count -= len(erased_seat_holders(snapshot, space)) if board_window.definition.groups else 0
     if len(state.bans) > max(count, COUNTED_CELLS):  # reading the window is cheaper
         return _count_scored(snapshot, board_window)
-    erased = state.erased.in_space(space)
+    erased = state.erased.in_scope(ban_scope(board_window.scope))
     banned = [name for name in state.bans.hidden(board_window.scope) if not erased.closed(name)]
     standings = read_standings(snapshot, board_window, banned)
     return count - sum(standing is not None for standing in standings)

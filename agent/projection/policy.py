@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from agent.boards.bans import Bans
 from agent.boards.catalog import BoardWindow, Catalog
-from agent.boards.erasures import Erasures
+from agent.boards.erasures import Erasures, ban_scope
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Row
 from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE, PROFILES_SPACE
@@ -40,7 +40,10 @@ class Policy:
 
     def hides(self, member: bytes, scope: str) -> bool:
         """Whether a member must not be ranked in a window's scope: it is banned, or erased."""
-        return self.erased.in_scope(scope).closed(member) or self.bans.hides(member, scope)
+        if self.erases(member, scope):
+            return True
+        # An erasure deletes the bans of a counter that it keeps, but deletions are not in the log.
+        return self.bans.hides(member, scope) and not self.erases(member, ban_scope(scope))
 
     def erases(self, member: bytes, scope: str) -> bool:
         """Whether an erasure applies to a member in a scope."""

@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 from agent.boards.bans import ban_in, board_in
 from agent.boards.catalog import BoardWindow
+from agent.boards.definition import COUNTERS
 from agent.crdt.cell import MemberKey, Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import (
@@ -106,6 +107,7 @@ class PolicyChanges:
         """Remove names from the windows of players; returns the change to continue with."""
         windows = [*self._windows.of(""), *self._windows.copies.values()]
         windows = [window for window in windows if not window.board_window.board.has_items]
+        windows = [window for window in windows if window.board_window.board.name != COUNTERS]
         pairs: Iterable[MemberWindow] = product(names, windows)
         if not _is_bulk(names, windows):
             pairs = await self._writer.with_lease(partial(self._find_erased, names, windows))
@@ -114,10 +116,21 @@ class PolicyChanges:
             if window.board_window.computed and window.board_window.day is None:
                 self._windows.fall_behind(window, before, change)
             change = await self._flush_if_full(change)
+        return await self._update_counters(names, change)
+
+    async def _update_counters(self, names: list[bytes], change: Change) -> Change:
+        """Rank the counters with erased names, which no ban hides any more, or remove them."""
+        erased, windows = self._windows.policy.erased.of_counters, self._windows.of(COUNTERS)
+        kept = []
         for name in names:
-            change.unlink(self._writer.client.keys.counter(name))
-            change = await self._flush_if_full(change)
-        return change
+            if erased.closed(name):
+                for window in windows:
+                    self._windows.remove_member(window, name, change)
+                change.unlink(self._writer.client.keys.counter(name))
+                change = await self._flush_if_full(change)
+            elif self._windows.policy.bans:
+                kept += [(window.board_window, [name]) for window in windows]
+        return await self._restore(kept, change)
 
     async def _find_erased(
         self, names: list[bytes], windows: list[MaterialisedWindow]
@@ -161,10 +174,16 @@ class PolicyChanges:
             if window.board_window.computed:
                 windows.fall_behind(window, before, change)
             change = await self._flush_if_full(change)
+        return await self._restore(restored, change)
+
+    async def _restore(
+        self, restored: list[tuple[BoardWindow, list[bytes]]], change: Change
+    ) -> Change:
+        """Write members again from their cells; returns the change to continue with."""
         for start in range(0, len(restored), RESTORED_MAX):
             part = restored[start : start + RESTORED_MAX]
             members = await self._parts.read(read_projected, windows=part)
-            windows.put(change, members)
+            self._windows.put(change, members)
             change = await self._flush_if_full(change)
         return change
 

@@ -511,7 +511,7 @@ class MaterialisedWindows:
                         change.remove(key, row.member)
                 else:
                     pairs += (row.composite, row.member)
-                if name == COUNTERS and not self.policy.erased.closed(row.member):
+                if name == COUNTERS and not self.policy.erases(row.member, scope):
                     if row.composite is None:
                         change.unlink(self._keys.counter(row.member))
                     else:

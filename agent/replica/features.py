@@ -11,6 +11,9 @@ from __future__ import annotations
 ONE_LIST = "one_list"
 """In an agent's log, a record with this name follows all of its certificates of single shards."""
 
+KEPT_COUNTERS = "kept_counters"
+"""The agent keeps the counter of a name that is erased under a key with SPARES_COUNTERS."""
+
 OLDEST_PEER = "0.10.0"
 OLDEST_PEER_FEATURE = "undo"
 """The oldest release that can share a ring with this one, and a name that it introduced."""
@@ -25,4 +28,4 @@ _REQUIRED_BY_OLDEST_PEER = (
 )
 # fmt: on
 
-FEATURES = frozenset({ONE_LIST, OLDEST_PEER_FEATURE, *_REQUIRED_BY_OLDEST_PEER})
+FEATURES = frozenset({KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, *_REQUIRED_BY_OLDEST_PEER})

@@ -24,6 +24,7 @@ from agent.boards.bans import (
     scopes_over,
     window_in,
 )
+from agent.boards.erasures import ban_scope
 from agent.crdt.slot import Kind
 from agent.crdt.space import BANS_SPACE, BOARD_NAME
 from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
@@ -236,7 +237,7 @@ async def _set(context: Context, request: PutGlobalBan, scope: str) -> BanAnswer
 
 async def _lift(context: Context, request: DeleteGlobalBan, scope: str) -> BanAnswer:
     member = name_bytes(request.member)
-    check_open(context.services.queue.state, member, scope=scope)
+    check_open(context.services.queue.state, member, scope=ban_scope(scope))
     reason = checked_reason(request.reason or "")
     operation = LiftBan(member, scope, reason, context.caller.name[:BY_CHARACTERS_MAX])
     receipt = await context.services.queue.submit(operation)
@@ -254,7 +255,7 @@ async def _changed(
 
 async def _show(services: Services, name: str, scope: str) -> BanAnswer:
     state = services.queue.state
-    check_open(state, name_bytes(name), scope=scope)
+    check_open(state, name_bytes(name), scope=ban_scope(scope))
     return await _status(services, name, scope, state)
 
 
@@ -323,7 +324,7 @@ async def active_bans(
         return [
             (member, ban)
             for ban in bans
-            if is_shown(ban.scope) and not erased.in_scope(ban.scope).closed(member)
+            if is_shown(ban.scope) and not erased.in_scope(ban_scope(ban.scope)).closed(member)
         ]
 
     def read(snapshot: SqliteSnapshot) -> tuple[list[tuple[bytes, Ban]], str | None]:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
+from msgspec import UNSET
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Standing
+from agent.crdt import body
 from agent.entry import (
     Entry,
     KeyText,
@@ -21,9 +23,9 @@ from agent.entry import (
     time_ms,
 )
 from agent.errors import Forbidden, Malformed
-from agent.limits import MEMBER_BYTES_MAX
+from agent.limits import DATA_BYTES_MAX, MEMBER_BYTES_MAX
 from agent.region.consistency import AsOf
-from agent.replica.corrections import Correct
+from agent.replica.corrections import Correct, adjustable_board
 from agent.replica.operation import Corrected
 from agent.service.dispatch import Context, Request, action
 
@@ -33,6 +35,8 @@ class ScoreCorrection(msgspec.Struct, forbid_unknown_fields=True):
 
     Corrections are ordered by `at`, then by `key`; send the same values in every retry. Without
     them, the correction follows all others that the agent knows.
+
+    On a `best` or `latest` board, the score keeps its `data` unless that is given. Null removes it.
     """
 
     score: Score
@@ -41,6 +45,15 @@ class ScoreCorrection(msgspec.Struct, forbid_unknown_fields=True):
     ]
     at: Time | None = None
     key: KeyText | None = None
+    data: Any = UNSET
+
+    def __post_init__(self) -> None:
+        """Reject invalid `data` before the request is forwarded to the member's shard."""
+        self.packed_data()
+
+    def packed_data(self) -> bytes | None:
+        """The new `data` as it is stored; None to keep the current one."""
+        return None if self.data is UNSET else body.pack(self.data, "data", DATA_BYTES_MAX)
 
 
 class CorrectionAnswer(msgspec.Struct):
@@ -63,7 +76,7 @@ class CorrectionAnswer(msgspec.Struct):
 
 
 class CorrectionRequest(Request, kw_only=True):
-    """The score to correct, by default in every applicable window. `preview` stores nothing."""
+    """The score to correct. `preview` stores nothing."""
 
     board: str
     member: str
@@ -100,14 +113,29 @@ class SetScore(CorrectionRequest):
 
 @action("admin", writes=True, placement="member")
 async def set_score(context: Context, request: SetScore) -> CorrectionAnswer:
-    """Set a member's score on a `sum`, `best` or `latest` board."""
+    """Set a member's score in one window of a `sum`, `best` or `latest` board.
+
+    `window` is required if the board has several, not counting sliding windows.
+    """
+    board = adjustable_board(context.services.queue.state, request.board)
+    names = [counted.series.name for counted in board.counted if counted.shown]
+    if request.window is None and len(names) > 1:
+        raise Malformed(
+            f"missing; board {board.name!r} has several windows, each with its own score",
+            field="window",
+            hint=f"name one of: {', '.join(names)}",
+        )
     correction = request.correction
     entry = Entry(request.member, score=correction.score, at=correction.at, key=correction.key)
-    return await correct(context, request, entry, correction.reason)
+    return await correct(context, request, entry, correction.reason, correction.packed_data())
 
 
 async def correct(
-    context: Context, request: CorrectionRequest, entry: Entry, reason: str
+    context: Context,
+    request: CorrectionRequest,
+    entry: Entry,
+    reason: str,
+    data: bytes | None = None,
 ) -> CorrectionAnswer:
     """Set the score of `entry`, or remove the member's if it has none, in the member's shard."""
     services = context.services
@@ -118,7 +146,7 @@ async def correct(
     member, window = name_bytes(entry.member), request.window
     by = context.caller.name
     correction = Correct(
-        board.name, member, entry.score, window, at_ms, key, reason, by, request.preview
+        board.name, member, entry.score, window, at_ms, key, reason, by, request.preview, data
     )
     receipt = await services.queue.submit(correction)
     outcome = receipt.answer

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from secrets import token_bytes
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.bans import ITEM_SCOPE, board_scope
+from agent.boards.definition import COUNTERS
 from agent.boards.erasures import KEY_BYTES, PURGED, id_of, is_of_item
+from agent.crdt import heavy_hitters, sketch
 from agent.crdt.cell import Value
 from agent.crdt.fingerprint import is_value
 from agent.crdt.profile import PROFILE_SLOT
@@ -19,13 +22,15 @@ from agent.crdt.space import (
     BANS_SPACE,
     ERASED_SPACE,
     PROFILES_SPACE,
+    board_prefix,
     decode_space,
     holds_items,
     is_own,
 )
 from agent.entry import name_bytes, rfc3339
-from agent.errors import NotFound, Refused
+from agent.errors import Conflict, NotFound, Refused
 from agent.region.shard_client import ShardCall
+from agent.replica.features import KEPT_COUNTERS
 from agent.replica.moderation import Erase
 from agent.replica.state import State
 from agent.service.actors import like_boards
@@ -64,6 +69,9 @@ class ErasureAnswer(msgspec.Struct):
     An actual erasure adds `scored`: whether this agent had data for the member.
     Both add `like_boards`: the `distinct` boards, if any, where the member's likes still count.
     Both add `merged`, as for a ban. Erase the other ID too: a repeated request no longer says so.
+
+    An erasure does not apply to counters. `kept_counter` is the name of the counter with the same
+    ID, if there is one. That name stays in the agents' files, even when `purged` is true.
     """
 
     member: str
@@ -79,10 +87,12 @@ class ErasureAnswer(msgspec.Struct):
     purge_due_at: str | None = None
     like_boards: list[str] | UnsetType = UNSET
     merged: MergeStatus | UnsetType | None = UNSET
+    kept_counter: str | UnsetType = UNSET
 
 
 SHARD_CELLS = ShardCall("cells", bytes, dict[str, int])
 SHARD_RECEIPTS = ShardCall("receipt", bytes, ErasureAnswer)
+SHARD_REQUIRE = ShardCall("require_feature", str, bool)
 
 
 class EraseMember(Request):
@@ -94,17 +104,20 @@ class EraseMember(Request):
 
 @action("admin", writes=True, placement="policy")
 async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
-    """Erase a member in every region and permanently block its name."""
+    """Erase a member in every region and permanently block its name. Items and counters stay."""
     services, name = context.services, request.member
     member = name_bytes(name)
     cells = of_player(await cell_counts(services, member))
+    kept_counter = name if cells.pop(COUNTERS, 0) else UNSET
     merged = await merge_status(services, name)  # before its cells are deleted
     if request.dry_run:
         answer = await _of_all_shards(services, await receipt_of(services, name))
         answer.changed, answer.dry_run, answer.cells = answer.erased_at is None, True, cells
         answer.like_boards = like_boards(context) or UNSET
-        answer.merged = merged
+        answer.merged, answer.kept_counter = merged, kept_counter
         return answer
+    if not services.queue.state.erased.closed(member):
+        await _require_kept_counters(services)
     await disqualify_rescored_rows(services, member)
     receipt = await services.queue.submit(Erase(member, token_bytes(KEY_BYTES)))
     answer = await _of_all_shards(services, await receipt_of(services, name))
@@ -114,8 +127,30 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
         bool(cells.keys() - {BANS}),
     )
     answer.like_boards = like_boards(context) or UNSET
-    answer.merged = merged
+    answer.merged, answer.kept_counter = merged, kept_counter
     return answer
+
+
+async def _require_kept_counters(services: Services) -> None:
+    """Reject an erasure while an agent of any reachable shard would delete the counter."""
+    shards = services.shards
+    services.queue.state.ring.require(KEPT_COUNTERS)
+    asked = (SHARD_REQUIRE.ask(shards, shard, KEPT_COUNTERS) for shard in shards.others)
+    for error in await asyncio.gather(*asked, return_exceptions=True):
+        if isinstance(error, Refused) and error.code in ("feature_unsupported", "unknown_route"):
+            raise Conflict(
+                "feature_unsupported",
+                f"feature {KEPT_COUNTERS!r} is not supported by every shard",
+                hint="upgrade every agent of the ring first",
+            )
+        if isinstance(error, BaseException) and not isinstance(error, Refused):
+            raise error
+
+
+@SHARD_REQUIRE
+async def _require_here(services: Services, feature: str) -> bool:
+    services.queue.state.ring.require(feature)
+    return True
 
 
 class ShowErasure(Request):
@@ -134,7 +169,11 @@ async def show_erasure(context: Context, request: ShowErasure) -> ErasureAnswer:
             f"member: this agent has no record that {name[:80]!r} was erased",
             hint="DELETE /v1/members/{member} erases a member permanently",
         )
-    return await _of_all_shards(context.services, await receipt_of(context.services, name))
+    answer = await _of_all_shards(context.services, await receipt_of(context.services, name))
+    with suppress(Refused):  # the receipt is also served while the member's shard is unreachable
+        if COUNTERS in await cell_counts(context.services, name_bytes(name)):
+            answer.kept_counter = name
+    return answer
 
 
 @SHARD_RECEIPTS
@@ -285,4 +324,20 @@ def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
             is_record = space == PROFILES_SPACE and row.slot != PROFILE_SLOT
             scope = MERGES if is_record else board_scope(board, items=is_of_item(row))
             counts[scope] = counts.get(scope, 0) + 1
+    if snapshot.state.erased.of_counters.closed(member):  # such a counter is about to be deleted
+        counts.pop(COUNTERS, None)
+    for trend in (each for each in snapshot.state.catalog if each.scoring.sketched):
+        if count := _candidate_cells(snapshot, trend.name, member):
+            counts[trend.scope] = counts.get(trend.scope, 0) + count
     return counts
+
+
+def _candidate_cells(snapshot: SqliteSnapshot, board: str, member: bytes) -> int:
+    """Count the candidates that name a member of a trend, which has no cells under its name."""
+    number = sketch.place_of(member).set
+    slots = [slot for inc in snapshot.state.vv for slot in heavy_hitters.slots_of(inc, number)]
+    count = 0
+    for space, _ in snapshot.locate([sketch.SKETCH_MEMBER], board_prefix(board)):
+        values = snapshot.values_of([(space, sketch.SKETCH_MEMBER, slot) for slot in slots])
+        count += sum(value[2] == member for value in values.values())
+    return count

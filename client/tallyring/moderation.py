@@ -226,6 +226,7 @@ class Erasure:
     backed_up: a restore would repeat the erasure; None without scheduled backups.
     changed: this call erased the member; False if it was already erased, as after a retry.
     merged: set if this call erased a member whose player has another ID. Erase that too.
+    kept_counter: the name of the counter with the same ID, which an erasure leaves alone.
     """
 
     member: str
@@ -237,3 +238,4 @@ class Erasure:
     backed_up: bool | None = None
     changed: bool = False
     merged: MergeStatus | None = None
+    kept_counter: str | None = None

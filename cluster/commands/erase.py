@@ -33,6 +33,7 @@ def erase(api: Api, member: str, dry_run: bool, receipt: bool, wait: float) -> N
     """Permanently erase MEMBER in every region and block its name from reuse.
 
     Deletes its scores, idempotency keys, data, profile, bans and name. This cannot be undone.
+    Items and counters with the same ID stay.
     Its likes keep counting, so run 'tallyring remove-likes' first for a bot.
     With --wait, exits with 0 only after every agent has confirmed.
     """
@@ -94,6 +95,8 @@ def _would(answer: dict[str, Any]) -> str:
     lines += [f"  {board}: {plural(count, 'cell')}" for board, count in answer["cells"].items()]
     if not answer["cells"]:
         lines.append("  this agent has no data for this member")
+    if "kept_counter" in answer:
+        lines.append(f"The counter {name} would be kept.")
     lines.append("Its actions on other members would still count, anonymously.")
     lines.append("Nothing was changed.")
     return "\n".join(lines)
@@ -106,9 +109,12 @@ def _receipt(answer: dict[str, Any]) -> Table:
     title = f"{safe(answer['member'])}: erased at {answer['erased_at']}, {state}"
     if answer.get("changed") and not answer.get("scored", True):
         title += "\nno score existed under this name here: check the spelling"
+    purged = "the name is in no agent's database"
+    if counter := answer.get("kept_counter"):
+        title += f"\nthe counter {safe(counter)} is kept"
+        purged += ", except as that counter"
     if answer["complete"]:
-        is_purged = answer["purged"]
-        title += "\npurged: " + ("the name is in no agent's database" if is_purged else "not yet")
+        title += f"\npurged: {purged if answer['purged'] else 'not yet'}"
         if due_at := answer["purge_due_at"]:
             title += f", due by {due_at} ('tallyring purge' in each region is faster)"
     if (is_stored := answer["backed_up"]) is not None:

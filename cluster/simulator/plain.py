@@ -26,6 +26,7 @@ BUCKET_MS = 900_000
 NEVER_MS = -(2**63)
 REGISTERS = 2**14
 DISCOUNT = b"V\0\1\xff"  # a compensation with a reserved key
+COUNTERS = b"\x08counters"
 BANS, PROFILES = b"\x05~bans", b"\x09~profiles" + bytes(12)
 MARKS, ERASED = b"\x06~marks" + bytes(12), b"\x07~erased" + bytes(12)
 
@@ -472,7 +473,7 @@ class Gone:
             return self.collected(member)
         if space[1:2] == b"~":
             return space.startswith((BANS, PROFILES)) and self.erased(member)
-        if self.collected(space) or self.erased(member):
+        if self.collected(space) or (self.erased(member) and not space.startswith(COUNTERS)):
             return True
         return slot[:1] == b"C" and self.erased(slot[1:])
 

@@ -43,7 +43,9 @@ def test_reader_ranks_a_decaying_trend_and_writes(
         agent.api, reader.api = (Api(it.api.url, "boss", as_json=True) for it in (agent, reader))
         agent.start()
         agent.set_clock(noon(MONDAY))
-        agent.api.send("PUT", "/v1/boards/hot", {"rule": "trend", "half_life": "6h"})
+        agent.api.send(
+            "PUT", "/v1/boards/hot", {"rule": "trend", "members": "players", "half_life": "6h"}
+        )
         reader.start_reader()
 
         for age, member in enumerate(NEWEST_FIRST):

@@ -6,6 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from cluster.commands.terminal import CommandError
 from tests.compatibility.agent_process import Agent, wait_for
 from tests.compatibility.history import CLOSED_DAY, FINAL, MONDAY, TUESDAY
 
@@ -28,9 +29,9 @@ def adjust_between_entries(agent, number):
     """The slots of these members travel only in records, apart from the cells that adjust them."""
     corrected, discounted = f"corrected-{number}", f"discounted-{number}"
     agent.write("points", keyed(corrected, 5), keyed(discounted, 7))
-    agent.api.send(
-        "PUT", f"/v1/boards/points/entries/{corrected}", {"score": 100, "reason": "lost"}
-    )
+    for window in ("all", "day"):
+        path = f"/v1/boards/points/entries/{corrected}"
+        agent.api.send("PUT", path, {"score": 100, "reason": "lost"}, {"window": window})
     discount = {
         "board": "points",
         "member": discounted,
@@ -79,7 +80,14 @@ def test_mixed_ring_converges_after_a_partition(previous, tmp_path):
             agent.write("points", {"member": f"banned-{number}", "add": 1})
             agent.api.send("PUT", f"/v1/bans/banned-{number}", {"reason": "bot"})
             agent.write("points", keyed(f"erased-{number}", 4))
-            agent.api.send("DELETE", f"/v1/members/erased-{number}")
+            if agent is old:
+                for name in ("erased-1", "erased-2"):
+                    agent.write("counters", {"member": name, "add": 1})
+                    agent.api.send("DELETE", f"/v1/members/{name}")
+            else:
+                agent.write("counters", {"member": "erased-1", "add": 1})
+                with pytest.raises(CommandError, match="feature_unsupported"):
+                    agent.api.send("DELETE", "/v1/members/erased-1")
             adjust_between_entries(agent, number)
 
         # The two sides never run at the same time, so neither receives the other's writes.
@@ -106,6 +114,7 @@ def test_mixed_ring_converges_after_a_partition(previous, tmp_path):
             wait_for(lambda a=agent: len(a.api.get(FINAL)["certificate"]["certified_at"]), 3)
             for name in ("erased-1", "erased-2"):
                 wait_for(lambda a=agent, n=name: a.api.get(f"/v1/members/{n}")["complete"])
+            wait_for(lambda a=agent: a.scores("counters"), {})
 
         finals = [agent.api.get(FINAL) for agent in ring]
         assert len({final["certificate"]["hash"] for final in finals}) == 1

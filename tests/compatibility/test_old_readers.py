@@ -20,9 +20,9 @@ BOARDS = {
     "decimals": {"rule": "sum", "decimals": 2},
     "daily": {"rule": "sum", "windows": [{"name": "day"}]},
     "sliding": {"rule": "sum", "windows": [{"name": "last:7d"}]},
-    "trend": {"rule": "trend"},
-    "decaying": {"rule": "trend", "half_life": "6h"},
-    "decaying-shared": {"rule": "trend", "half_life": "6h", "ties": "shared"},
+    "trend": {"rule": "trend", "members": "players"},
+    "decaying": {"rule": "trend", "members": "players", "half_life": "6h"},
+    "decaying-shared": {"rule": "trend", "members": "players", "half_life": "6h", "ties": "shared"},
 }
 CLIENT = """
 import json, sys

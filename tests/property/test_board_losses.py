@@ -22,7 +22,7 @@ from agent.service.finals.standings import show_final
 from agent.service.score_list import list_scores
 from agent.service.stored_tiers import list_tiers
 from agent.service.windows import list_windows
-from tests.integration.fixtures.deletion_rig import one_region
+from tests.integration.fixtures.deletion_rig import one_region, replacement
 
 pytestmark = pytest.mark.virtual_time
 
@@ -87,8 +87,10 @@ def random_change(random, board):
         return delete_board, random.choice([{}, {"generation": generation}])
     zone = random.choice(["UTC", "UTC", "Europe/Berlin"])
     rule = random.choice(["best", "best", "latest"])
-    action = reset_board if kind == "redefine" else define_board
-    return action, {"definition": random_definition(random, zone, rule)}
+    definition = random_definition(random, zone, rule)
+    if kind == "redefine":
+        return reset_board, {"definition": definition}
+    return replacement(board, definition)
 
 
 def board_of(regions):

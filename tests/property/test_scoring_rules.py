@@ -101,7 +101,7 @@ class Cells:
             if cell[0] in buckets and (cell[1], cell[2][:-8]) == key
         ]
 
-    def erased(self, name: bytes) -> bool:
+    def erased(self, name: bytes, scope: str = "") -> bool:  # noqa: ARG002
         return name in self.erased_names
 
     def apply(self, board: Board, entries: list[Entry], now_ms: int = NOW_MS) -> Effect:

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from agent.boards.catalog import Board
 from agent.boards.definition import Definition, check
+from agent.boards.erasures import SPARES_COUNTERS
 from agent.boards.rules.counting import BoardEntries, Note
 from agent.boards.windows.series import Window
 from agent.boards.windows.spec import WindowSpec
@@ -46,7 +47,7 @@ RESULTS = Definition(
     rule="best", results="keep", windows=(WindowSpec("day"), WindowSpec("week", keep="90d"))
 )
 WEEK = "week:2026-W49"
-KEY_16 = bytes(range(16))
+KEY_16 = SPARES_COUNTERS + bytes(range(12))
 INCS = {"a": 101, "b": 202, "c": 303, "d": 404}
 
 

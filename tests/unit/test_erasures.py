@@ -191,7 +191,7 @@ def test_names_erased_in_two_regions_at_once_have_two_keys() -> None:
     for agent in (a, b):
         assert agent.state.erased.closed(b"m")
         assert agent.state.erased.closed(b"n")
-        assert agent.state.erased.key == min(KEY_16, KEY_16[::-1])
+        assert agent.state.erased.key == KEY_16
     assert len(a.state.erased) == 3
 
 

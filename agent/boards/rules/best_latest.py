@@ -116,7 +116,16 @@ class Register(ScoringRule):
                 since = value_of(slot)
                 if since is None or own > since:
                     counting.effect.values[key[0], key[1], slot] = own
+                elif self.last_wins and (at_ms is None or self._carries_data(known, since)):
+                    # It follows the correction, whose data may have the same or a later time.
+                    counting.effect.values[key[0], key[1], slot] = (since[0] + 1, *own[1:])
         return self.adjusted(known, value_of)
+
+    def _carries_data(self, correction: Adjustment, value: Value) -> bool:
+        """Whether a register only repeats a correction's score and time, to hold its `data`."""
+        if correction.target is None or not value[2]:
+            return False
+        return value[:2] == self.value_for(Standing(correction.score, correction.at_ms, b""))[:2]
 
     def _count_imported(self, counting: Counting, key: Key, own: Value) -> None:
         space, member, _ = key
@@ -210,6 +219,11 @@ class Register(ScoringRule):
         if known is None or not known.is_correction:
             return super().parts(cells) + merges
         standing, parts = self.standing_from(values.get), list[ExplainedCell]()
+        cells = [
+            row
+            for row in cells
+            if row.slot != known.since_slot or not self._carries_data(known, row.value)
+        ]
         for row in {row.value: row for row in cells}.values():  # an entry may be in two registers
             counts = row.slot == OVERLAY_SLOT or self.standing_in(row.value) == standing
             parts += [p if counts else p._replace(kind="overridden") for p in self.part(row)]

@@ -7,7 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from agent.boards import definition as definitions
-from agent.boards.catalog import Catalog
+from agent.boards.catalog import Board, Catalog
 from agent.boards.definition import Definition
 from agent.boards.definition_changes import check_expected, tag_of
 from agent.boards.score_encoding import check_budget
@@ -18,6 +18,7 @@ from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_
 from agent.service.boards.descriptions import BoardAnswer, describe, full
 from agent.service.boards.field_changes import field_changes, removed_fields
 from agent.service.boards.losses.assessment import Assessment, assess
+from agent.service.boards.losses.guard import check_lossless
 from agent.service.boards.losses.statement import Losses
 from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import preview
@@ -63,30 +64,48 @@ class DefineBoard(BoardChange):
 
 @action("admin", writes=True, placement="policy")
 async def define_board(context: Context, request: DefineBoard) -> BoardAnswer:
-    """Create a board or replace its definition. Omitted windows are removed."""
-    change = Define(_checked_name(request.board), _checked(request.definition), request.expected)
-    before = context.services.queue.state.catalog.find(request.board)
-    outcome = await _apply(context.services, change, is_preview=request.preview)
-    answer = _board_answer(context.services, outcome)
+    """Create a board or replace its definition, unless that would lose anything.
+
+    A definition that has `losses`, such as by omitting a window with scores, is rejected with
+    `board_conflict`. An update makes such a change deliberately.
+    """
+    services, name = context.services, _checked_name(request.board)
+    while True:  # until no other change has come between the assessment and the commit
+        before = services.queue.state.catalog.find(name)
+        check_expected(services.queue.state.catalog, name, request.expected)
+        definition = _checked(services, name, request.definition)
+        if before is not None and before.definition is not None:
+            outcome = await _redefine(services, before, definition, request, is_lossless=True)
+        else:
+            outcome = await _apply(services, Create(name, definition), is_preview=request.preview)
+            if not outcome.changed:
+                continue
+        if outcome is not None:
+            break
+    answer = _board_answer(services, outcome)
     if before is not None and before.definition is not None and answer.changes:
-        removed = removed_fields(before.definition, change.definition, answer.changes)
+        removed = removed_fields(before.definition, definition, answer.changes)
         answer.removed = removed or msgspec.UNSET
     return answer
 
 
-class CreateBoard(Request, kw_only=True):
-    """The definition to use if the board is missing."""
+class CreateBoard(Request, kw_only=True, omit_defaults=True):
+    """The definition to use if the board is missing. `preview` stores nothing."""
 
     board: str
     definition: Definition
+    preview: bool = False
 
 
 @action("admin", writes=True, placement="policy")
 async def create_board(context: Context, request: CreateBoard) -> BoardAnswer:
-    """Create a board if it is missing or retired. An existing board is returned unchanged."""
-    services = context.services
-    change = Create(_checked_name(request.board), _checked(request.definition))
-    answer = _board_answer(services, await _apply(services, change, is_preview=False))
+    """Create a board if it is missing or retired. An existing board is returned unchanged.
+
+    If an option that cannot be changed differs, such as `order`, the error is `board_conflict`.
+    """
+    services, name = context.services, _checked_name(request.board)
+    change = Create(name, _checked(services, name, request.definition))
+    answer = _board_answer(services, await _apply(services, change, is_preview=request.preview))
     answer.created = answer.changed  # even if a concurrent change has retired the board first
     return answer
 
@@ -107,14 +126,29 @@ async def update_board(context: Context, request: UpdateBoard) -> BoardAnswer:
         assert board.definition is not None
         check_expected(queue.state.catalog, name, request.expected)
         score_range = describe(board, services.board_now_ms()).score
-        definition = _checked(patched(board.definition, request.patch, score_range))
-        change = Define(name, definition, frozenset({tag_of(board)}))
-        try:
-            outcome = await _apply(services, change, is_preview=request.preview)
+        definition = _checked(services, name, patched(board.definition, request.patch, score_range))
+        outcome = await _redefine(services, board, definition, request, is_lossless=False)
+        if outcome is not None:  # otherwise another change came first, so patch its result
             return _board_answer(services, outcome)
-        except Conflict:  # if another change came first, patch its result
-            if tag_of(queue.state.catalog.board(name)) == tag_of(board):
-                raise
+
+
+async def _redefine(
+    services: Services,
+    board: Board,
+    definition: Definition,
+    request: DefineBoard | UpdateBoard,
+    *,
+    is_lossless: bool,
+) -> _Outcome | None:
+    """Replace one version of a board's definition; None if another change has replaced it."""
+    change = Define(board.name, definition, frozenset({tag_of(board)}))
+    try:
+        return await _apply(services, change, is_preview=request.preview, is_lossless=is_lossless)
+    except Conflict:
+        current = services.queue.state.catalog.find(board.name)
+        if current is not None and tag_of(current) == tag_of(board):
+            raise
+        return None
 
 
 class ResetBoard(BoardChange):
@@ -127,8 +161,9 @@ class ResetBoard(BoardChange):
 @action("admin", writes=True, placement="policy")
 async def reset_board(context: Context, request: ResetBoard) -> BoardAnswer:
     """Reset a board by starting a new generation, optionally with a new definition."""
-    definition = None if request.definition is None else _checked(request.definition)
-    name = request.board
+    name, definition = request.board, request.definition
+    if definition is not None:
+        definition = _checked(context.services, name, definition)
     opens_keys = any(await SHARD_KEYS_SHUT.ask_others(context.services.shards, name))
     change = Reset(name, definition, request.expected, opens_keys)
     outcome = await _apply(context.services, change, is_preview=request.preview)
@@ -177,15 +212,25 @@ class _Outcome(NamedTuple):
 
 
 async def _apply(
-    services: Services, change: Define | Reset | Retire, *, is_preview: bool
+    services: Services,
+    change: Define | Reset | Retire,
+    *,
+    is_preview: bool,
+    is_lossless: bool = False,
 ) -> _Outcome:
-    """Check a change, state its losses, and store it unless it is a preview."""
+    """Check a change, state its losses, and store it unless it is a preview.
+
+    Args:
+        is_lossless: reject the change if it has losses.
+    """
     current = services.queue.state.catalog.find(change.board)
     proposed, changed = preview(services, change)
     if changed and isinstance(change, Define) and current and current.definition:
         await check_scores_fit(services, current, proposed.board(change.board))
         await check_seasons_are_new(services, current, proposed.board(change.board))
     assessment = await assess(services, change, is_preview=is_preview)
+    if is_lossless and current is not None:
+        check_lossless(current, proposed.board(change.board), assessment.losses)
     before = services.queue.state.catalog
     if is_preview:
         after, changed = preview(services, change)
@@ -232,7 +277,9 @@ def _checked_name(name: str) -> str:
     return name
 
 
-def _checked(definition: Definition) -> Definition:
-    definition = definitions.check(definition)
-    check_budget(definition)
-    return definition
+def _checked(services: Services, name: str, requested: Definition) -> Definition:
+    """The normal form of a definition that a caller has sent for a board."""
+    check_budget(definitions.check(requested))  # its other faults are reported first
+    board = services.queue.state.catalog.find(name)
+    current = None if board is None else board.definition
+    return definitions.check(definitions.with_members(requested, current))

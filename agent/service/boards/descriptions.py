@@ -245,7 +245,7 @@ def full(definition: Definition) -> FullDefinition:
         add=definition.add or UNSET,
         public=definition.public or UNSET,
         review=definition.review or UNSET,
-        members=UNSET if definition.members == "players" else definition.members,
+        members=definition.members or ("players" if definition.requires_members else UNSET),
     )
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncGenerator
 from datetime import UTC, datetime
 from typing import Unpack
@@ -16,7 +15,10 @@ class BoardMethods(BaseClient):
     """Boards. Changing one requires the admin scope."""
 
     async def create(self, board: str, **definition: Unpack[Definition]) -> Board:
-        """Create a board if it is missing or retired. An existing board is returned unchanged."""
+        """Create a board if it is missing or retired. An existing board is returned unchanged.
+
+        Raises `board_conflict` if an option that cannot be changed differs, such as `order`.
+        """
         return answer(
             Board, await self.request("POST", path_of("boards", board), _body(definition))
         )
@@ -24,26 +26,11 @@ class BoardMethods(BaseClient):
     async def define(self, board: str, **definition: Unpack[Definition]) -> Board:
         """Create a board or replace its definition.
 
-        Logs a warning if that removes anything or moves a season's end earlier. At start-up, use
-        `create`, which keeps the changes of operators.
+        Raises `board_conflict` if that would lose scores, final standings, tiers or a review;
+        `update` removes them deliberately. At start-up, use `create`, which keeps the changes of
+        operators.
         """
-        defined = answer(
-            Board, await self.request("PUT", path_of("boards", board), _body(definition))
-        )
-        if defined.removed:
-            logging.getLogger("tallyring").warning(
-                "define removed %s from board %r; create() keeps an existing board unchanged",
-                ", ".join(defined.removed),
-                board,
-            )
-        if defined.shortened:
-            logging.getLogger("tallyring").warning(
-                "define moved the end of %s on board %r earlier; create() keeps an existing board"
-                " unchanged",
-                ", ".join(defined.shortened),
-                board,
-            )
-        return defined
+        return answer(Board, await self.request("PUT", path_of("boards", board), _body(definition)))
 
     async def update(self, board: str, **changes: Unpack[BoardOptions]) -> Board:
         """Change only the named fields. None restores a default; `windows` replaces the list."""

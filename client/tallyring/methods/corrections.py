@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import partial
+from typing import Any
 
 from tallyring._http.transport import Query, path_of, sought
 from tallyring.answers import Corrected, Imported, Retracted, Written, answer
@@ -49,13 +50,19 @@ class CorrectionMethods(BaseClient):
         *,
         reason: str,
         window: str | None = None,
+        data: Any = ...,
         at: datetime | int | None = None,
         key: Id | None = None,
     ) -> Corrected:
-        """Set a score in one window, or in all that contain `at`. Requires the admin scope."""
+        """Set a score in one window. Requires the admin scope.
+
+        `window` is required if the board has several. The score keeps its `data` unless that is
+        given; None removes it.
+        """
         body = {
             "score": json_score(score),
             "reason": reason,
+            **({} if data is ... else {"data": data}),
             **self._correction_id(board, member, at, key),
         }
         return await self._correct("PUT", board, member, body, {"window": window})

@@ -90,7 +90,7 @@ class ItemWorld(ShardedWorld):
 
     def _item_problems(self, node: Node, name: str) -> Iterator[str]:
         state, member, erased = node.disk.state(), name.encode(), self._oracle.erased
-        counter = 0 if member in erased else self._increments[name] + self._offsets[name]
+        counter = self._increments[name] + self._offsets[name]
         scores = {VIEWS: self._views[name], LIKES: len(self._likes[name]), COUNTERS: counter}
         for board_name, expected in scores.items():
             board = state.catalog.board(board_name)

@@ -105,7 +105,9 @@ async def call(tmp_path, monkeypatch):
 
 async def define(call, board, definition):
     assert (await call("define_board", board=board, definition=definition)).created
-    assert not (await call("create_board", board=board, definition={"rule": "best"})).created
+    assert not (
+        await call("create_board", board=board, definition=definition | {"public": True})
+    ).created
     await eventually(lambda: call.succeeds("show_page", board=board))
 
 
@@ -162,7 +164,7 @@ async def use_scores(call):
 
 
 async def use_actors_and_results(call):
-    await define(call, "likes", {"rule": "distinct"})
+    await define(call, "likes", {"rule": "distinct", "members": "players"})
     post = {"board": "likes", "member": FAR}
     await call("put_actor", **post, actor="ann")
     assert (await call("list_actors", **post)).actors == ["ann"]
@@ -309,7 +311,7 @@ def test_routes_agree_with_their_actions():
 
 @pytest.mark.parametrize("member", [FAR, NEAR])
 async def test_member_export_needs_every_shard(call, member, monkeypatch):
-    await define(call, "likes", {"rule": "distinct"})
+    await define(call, "likes", {"rule": "distinct", "members": "players"})
     for item in (FAR, NEAR):
         await call("put_actor", board="likes", member=item, actor=member)
     assert [like.liked for like in (await call("export_member", member=member)).likes] == [

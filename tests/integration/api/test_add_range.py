@@ -77,7 +77,7 @@ async def test_bounds_apply_per_column(api):
     ("definition", "field"),
     [
         ({"rule": "best", "add": {"max": 5}}, "add:"),
-        ({"rule": "trend", "add": {"max": 5}}, "add:"),
+        ({"rule": "trend", "members": "players", "add": {"max": 5}}, "add:"),
         ({"add": {"min": 6, "max": 5}}, "add.min:"),
         ({"add": {"max": 0.5}}, "add.max:"),
         ({"add": {"max": 2**53}}, "add.max:"),

@@ -365,7 +365,7 @@ async def test_the_ring_shows_members_and_contact(api: Api) -> None:
         if stale.status == 200:  # the rank store may still be from before that region was known
             continue
         assert (stale.status, stale.code) == (503, "too_stale")
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     liked = await api.get("/v1/boards/likes/actors/post/ann?max_lag_ms=100000")
     assert (liked.status, liked.code) == (503, "too_stale")
     assert 'tallyring_peer_failures_total{peer="us-1"} 2.0' in str(

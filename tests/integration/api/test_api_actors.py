@@ -47,7 +47,7 @@ async def all_pages(api: Api, path: str, limit: int) -> list[str]:
 
 
 async def test_like_and_unlike_are_idempotent(api: Api) -> None:
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     first = await put(api, "ann")
     assert (first["score"], first["present"], first["rounded"]) == ({"all": 1}, True, {"all": "1"})
     assert (first["member"], first["actor"], first["late"]) == ("post", "ann", [])
@@ -65,7 +65,7 @@ async def test_like_and_unlike_are_idempotent(api: Api) -> None:
 
 
 async def test_actor_route_shows_likes_written_as_entries(api: Api) -> None:
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     entry = {"member": "post", "actor": "ann"}
     await api.post("/v1/boards/likes/entries", entry)
     assert (await api.get(actor("ann"))).body["present"] is True
@@ -75,7 +75,7 @@ async def test_actor_route_shows_likes_written_as_entries(api: Api) -> None:
 
 
 async def test_thousands_are_shown_rounded(api: Api) -> None:
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     entries = [{"member": "post", "actor": f"a{i}"} for i in range(2_345)]
     await api.post("/v1/boards/likes/entries", {"entries": entries})
     assert (await put(api, "one more"))["rounded"] == {"all": "2.3K"}
@@ -83,8 +83,8 @@ async def test_thousands_are_shown_rounded(api: Api) -> None:
 
 async def test_invalid_actor_requests_are_rejected(api: Api) -> None:
     await api.define("sums", rule="sum")
-    await api.define("uniques", rule="unique")
-    await api.define("likes", rule="distinct")
+    await api.define("uniques", rule="unique", members="players")
+    await api.define("likes", rule="distinct", members="players")
     for method, path, status, code, says in (
         ("PUT", actor("a", "sums"), 400, "malformed", "'sum'"),
         ("DELETE", actor("a", "uniques"), 400, "malformed", "'unique'"),
@@ -108,7 +108,9 @@ async def test_invalid_actor_requests_are_rejected(api: Api) -> None:
 
 
 async def test_a_like_counts_in_the_windows_of_its_time(api: Api) -> None:
-    await api.define("likes", rule="distinct", windows=[{"name": "day"}, {"name": "month"}])
+    await api.define(
+        "likes", rule="distinct", members="players", windows=[{"name": "day"}, {"name": "month"}]
+    )
     yesterday_ms = NOON_MS - DAY_MS
     late = await api.call("PUT", f"{actor('ann')}?at={yesterday_ms}")
     assert late.body["late"] == ["day:2025-11-29"]
@@ -126,7 +128,7 @@ async def test_a_like_counts_in_the_windows_of_its_time(api: Api) -> None:
 
 async def test_a_sliding_window_lists_the_actors_of_all_its_buckets_once(api: Api) -> None:
     assert api.clock is not None
-    await api.define("likes", rule="distinct", windows=[{"name": "last:3d"}])
+    await api.define("likes", rule="distinct", members="players", windows=[{"name": "last:3d"}])
     names = [f"a{i:02}" for i in range(12)]
     for day in range(4):
         for name in names[day : day + 6]:
@@ -144,7 +146,7 @@ async def test_a_sliding_window_lists_the_actors_of_all_its_buckets_once(api: Ap
 async def test_page_scans_a_bounded_number_of_cells(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     entries = [{"member": "post", "actor": f"a{i:03}"} for i in range(100)]
     await api.post("/v1/boards/likes/entries", {"entries": entries})
     gone = [{**entry, "present": False} for entry in entries if entry["actor"] != "a042"]
@@ -160,7 +162,7 @@ async def test_bounded_scan_of_several_buckets_lists_each_actor_once(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert api.clock is not None
-    await api.define("likes", rule="distinct", windows=[{"name": "last:2d"}])
+    await api.define("likes", rule="distinct", members="players", windows=[{"name": "last:2d"}])
     entries = [{"member": "post", "actor": f"a{i:03}"} for i in range(60)]
     await api.post("/v1/boards/likes/entries", {"entries": entries})
     gone = [

@@ -65,7 +65,9 @@ async def api(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
         home, clock=clock, origins=origins, tokens_file="tokens.toml"
     ) as running:
         for board, rule in (("season-1", "sum"), ("other", "sum"), ("likes", "distinct")):
-            answer = await call(running, "boss", "PUT", f"/v1/boards/{board}", {"rule": rule})
+            answer = await call(
+                running, "boss", "PUT", f"/v1/boards/{board}", {"rule": rule, "members": "players"}
+            )
             assert answer.status == 200
         yield running
 

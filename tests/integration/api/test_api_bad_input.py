@@ -37,9 +37,9 @@ async def api(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
         await running.define("s", rule="sum")
         await running.define("best", rule="best")
         await running.define("grows", rule="sum", grow_only=True)
-        await running.define("likes", rule="distinct")
-        await running.define("unique", rule="unique")
-        await running.define("trend", rule="trend")
+        await running.define("likes", rule="distinct", members="players")
+        await running.define("unique", rule="unique", members="players")
+        await running.define("trend", rule="trend", members="players")
         await running.define("results", rule="best", results="keep", windows=[{"name": "day"}])
         over = {"start": "2020-01-01T00:00:00Z", "end": "2020-02-01T00:00:00Z"}
         await running.define("season", rule="sum", windows=[{"name": "season:s1", **over}])
@@ -178,7 +178,7 @@ DEFINITIONS: list[tuple[str, Any, int, str, str]] = [
     ("x", {"rule": "best", "key_retention": "1h"}, 400, "malformed", "key_retention"),
     ("x", {"rule": "sum", "key_retention": "8d"}, 422, "out_of_range", "key_retention"),
     ("x", {"rule": "sum", "half_life": "1h"}, 400, "malformed", "half_life"),
-    ("x", {"rule": "distinct", "ties": "first"}, 400, "malformed", "ties"),
+    ("x", {"rule": "distinct", "members": "players", "ties": "first"}, 400, "malformed", "ties"),
     (
         "s",
         {"rule": "sum", "windows": [{"name": "all"}, {"name": "season:now", **NOW}]},

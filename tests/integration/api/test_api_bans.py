@@ -14,6 +14,7 @@ from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind, slot_of_one
 from agent.crdt.space import RING_SPACE
 from agent.replica.collection import ConfirmErasures, ForgetNames
+from agent.replica.features import FEATURES
 from agent.replica.membership import pack_agent
 from agent.service import bans
 from agent.store.manual_clock import ManualClock
@@ -146,7 +147,7 @@ async def test_a_retired_boards_ban_can_be_lifted(api: Api) -> None:
 
 async def with_us(api: Api) -> None:
     """Have another agent in the ring, of another region."""
-    value = (1, int(Status.ACTIVE), pack_agent("us", "http://10.0.0.2:7401"))
+    value = (1, int(Status.ACTIVE), pack_agent("us", "http://10.0.0.2:7401", features=FEATURES))
     await merge(api, [row_of(RING_SPACE, b"us-1", slot_of_one(Kind.AGENT), value, 11)])
 
 
@@ -166,7 +167,7 @@ async def test_erasure_dry_run_counts_cells_and_changes_nothing(api: Api) -> Non
 
 async def test_the_receipt_says_who_has_confirmed(api: Api) -> None:
     await with_us(api)
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     await add(api, "ann")
     done = (await api.call("DELETE", "/v1/members/ann")).body
     assert (done["changed"], done["complete"], done["erased_at"]) == (True, False, NOON)
@@ -196,7 +197,7 @@ async def test_the_receipt_says_who_has_confirmed(api: Api) -> None:
 
 
 async def test_requests_for_an_erased_member_are_rejected(api: Api) -> None:
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     windows = [{"name": "day"}]
     await api.define("runs", rule="best", results="keep", windows=windows)
     await api.call("DELETE", "/v1/members/ann")
@@ -236,7 +237,13 @@ async def guarded(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api
     )
     async with running_api(folder, tokens_file="tokens.toml") as running:
         for board in ("season-1", "other"):
-            answer = await _as(running, "boss", "PUT", f"/v1/boards/{board}", {"rule": "distinct"})
+            answer = await _as(
+                running,
+                "boss",
+                "PUT",
+                f"/v1/boards/{board}",
+                {"rule": "distinct", "members": "players"},
+            )
             assert answer.status == 200
         yield running
 

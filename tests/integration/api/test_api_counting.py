@@ -106,7 +106,7 @@ async def test_counters_have_keys(api: Api) -> None:
 
 async def test_several_boards_at_once_with_keys(api: Api) -> None:
     await api.define("several", rule="sum")
-    await api.define("fans", rule="distinct")
+    await api.define("fans", rule="distinct", members="players")
     entries = [
         {"board": "several", "member": "m", "add": 1, "key": "k", "at": now_ms()},
         {"board": "fans", "member": "m", "actor": "a"},
@@ -134,7 +134,7 @@ async def test_kept_results_need_a_key(api: Api) -> None:
 
 
 async def test_likes_count_each_actor_once(api: Api) -> None:
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     fans = [{"member": "post", "actor": f"fan{i}"} for i in range(1_234)]
     answer = await post(api, "likes", {"entries": fans})
     assert answer[-1] == {"member": "post", "score": {"all": 1234}, "rounded": {"all": "1.2K"}}
@@ -149,7 +149,7 @@ async def test_likes_count_each_actor_once(api: Api) -> None:
 
 
 async def test_uniques_are_estimates(api: Api) -> None:
-    await api.define("visits", rule="unique")
+    await api.define("visits", rule="unique", members="players")
     visits = [{"member": "page", "actor": f"guest{i % 2000}"} for i in range(4_000)]
     answer = await post(api, "visits", {"entries": visits})
     assert abs(answer[-1]["score"]["all"] - 2_000) < 100
@@ -160,7 +160,7 @@ async def test_uniques_are_estimates(api: Api) -> None:
 
 
 async def test_trends_rank_the_highest_counts_first(api: Api) -> None:
-    await api.define("songs", rule="trend")
+    await api.define("songs", rule="trend", members="players")
     plays = [{"member": f"song{i}", "add": 1_000 * (i + 1)} for i in range(5)]
     answer = await post(api, "songs", {"entries": plays})
     assert answer[4] == {"member": "song4", "score": {"all": 5000}, "rounded": {"all": "5K"}}

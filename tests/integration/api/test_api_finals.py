@@ -140,7 +140,7 @@ async def test_windows_without_certify_and_trends_get_no_final(api: Api) -> None
     defined = await api.define("b", rule="sum", windows=[plain])
     assert defined.body["definition"]["windows"][0]["certify"] is False
     await add(api, ann=1)
-    await api.define("t", rule="trend", windows=[{"name": "day"}])
+    await api.define("t", rule="trend", members="players", windows=[{"name": "day"}])
     await set_clock(api, CLOSED)
     for board in ("b", "t"):
         answer = await api.get(f"/v1/boards/{board}/windows/{DAY}/final")

@@ -25,7 +25,7 @@ async def test_invalid_json_is_malformed(api, raw):
 
 
 async def test_unix_seconds_are_rejected_only_near_the_present(api):
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     now_s = now_ms() // 1_000
     for method, path, body in [
         ("POST", "/v1/counters/timed", {"by": 1, "at": now_s}),
@@ -60,7 +60,7 @@ async def test_a_quoted_uuid_7_supplies_the_time(api):
 
 
 async def test_after_is_a_position_and_never_a_cursor(api):
-    await api.define("fans", rule="distinct")
+    await api.define("fans", rule="distinct", members="players")
     await api.define("laps", rule="best", results="keep", windows=[{"name": "month"}])
     for name in ("ann", "bob", "cy"):
         await api.call("PUT", f"/v1/boards/fans/actors/m/{name}")

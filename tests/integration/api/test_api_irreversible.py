@@ -102,7 +102,7 @@ async def test_retirement_is_no_larger_than_its_definition() -> None:
         ("7d", 30, None, False),
     ],
 )
-async def test_earlier_end_of_a_season_is_a_warning(
+async def test_earlier_end_of_a_season_needs_an_update(
     api: Api,
     method: str,
     every: str | None,
@@ -118,6 +118,10 @@ async def test_earlier_end_of_a_season_is_a_warning(
         return {"rule": "sum", "ties": "shared", "windows": [window]}
 
     await api.define(board, **definition(old_days))
+    if method == "PUT" and is_shortened:
+        rejected = await api.call(method, f"/v1/boards/{board}", definition(new_days))
+        assert rejected.code == "board_conflict"
+        return
     for query in ("?preview=true", ""):
         changed = (await api.call(method, f"/v1/boards/{board}{query}", definition(new_days))).body
         assert changed.get("shortened") == (["season:s1"] if is_shortened else None)

@@ -66,7 +66,7 @@ async def test_only_open_windows_lose_the_likes_as_the_dry_run_predicts(api, has
         days[f"season:{name}"] = range(first, first + length)
     days |= {f"day:2025-12-0{day + 1}": [day] for day in range(5) if has_days}
     closed = {"season:past", "season:next", "day:2025-12-01", "day:2025-12-02", "day:2025-12-03"}
-    await api.define("votes", rule="distinct", windows=windows)
+    await api.define("votes", rule="distinct", members="players", windows=windows)
     seeded, likes = random.Random(1), defaultdict(set)
     for day in range(5):
         await api.services.async_store.flush()
@@ -91,7 +91,7 @@ async def test_only_open_windows_lose_the_likes_as_the_dry_run_predicts(api, has
 
 async def test_scan_skips_the_other_likes_of_a_popular_item(api, monkeypatch):
     monkeypatch.setattr(like_removal, "PAGE_S", 0)  # `remove` then fails after 100 steps
-    await api.define("votes", rule="distinct")
+    await api.define("votes", rule="distinct", members="players")
     actors = [f"user-{number:03}" for number in range(600)]
     entries = [{"member": item, "actor": actor} for item in ITEMS[:2] for actor in actors]
     await post(api, f"{BOARD}/entries", entries=entries)
@@ -101,7 +101,7 @@ async def test_scan_skips_the_other_likes_of_a_popular_item(api, monkeypatch):
 
 
 async def test_scan_does_not_sort_the_unflushed_likes_of_a_popular_item(api, monkeypatch):
-    await api.define("votes", rule="distinct")
+    await api.define("votes", rule="distinct", members="players")
     await post(api, f"{BOARD}/entries", entries=[{"member": it, "actor": "ann"} for it in ITEMS])
     await api.services.async_store.flush()
     entries = [{"member": "viral", "actor": actor} for actor in ["bot", *"abcdefgh"]]
@@ -114,7 +114,9 @@ async def test_scan_does_not_sort_the_unflushed_likes_of_a_popular_item(api, mon
 
 
 async def test_page_is_scanned_again_if_a_window_closes_before_its_commit(api, monkeypatch):
-    await api.define("votes", rule="distinct", windows=[{"name": "day"}, {"name": "last:3d"}])
+    await api.define(
+        "votes", rule="distinct", members="players", windows=[{"name": "day"}, {"name": "last:3d"}]
+    )
     await post(api, f"{BOARD}/entries", member="item-1", actor="bot")
     submit = type(api.queue).submit
 
@@ -131,7 +133,7 @@ async def test_page_is_scanned_again_if_a_window_closes_before_its_commit(api, m
 
 async def test_page_ends_at_its_deadline_and_invalid_requests_remove_nothing(api, monkeypatch):
     monkeypatch.setattr(like_removal, "PAGE_S", 0)
-    await api.define("votes", rule="distinct")
+    await api.define("votes", rule="distinct", members="players")
     await post(api, f"{BOARD}/entries", entries=[{"member": it, "actor": "ann"} for it in ITEMS])
     of_bots = (await post(api, f"{BOARD}/remove-likes", actors=BOTS))["next"]
     of_dry_run = (await post(api, f"{BOARD}/remove-likes?dry_run=true", actors=["ann"]))["next"]

@@ -101,7 +101,7 @@ async def test_rules_columns_and_unsupported_boards(api):
             {},
             0,
         ),
-        "likes": ({"rule": "distinct"}, {"actor": "ann"}, {}, 0),
+        "likes": ({"rule": "distinct", "members": "players"}, {"actor": "ann"}, {}, 0),
         "views": ({"rule": "sum", "members": "items"}, {"add": 1}, {}, 0),
     }
     for board, (definition, guest, user, _) in boards.items():
@@ -171,7 +171,7 @@ async def test_likes_are_reported_as_staying(api):
     for board, rule in (("likes", "distinct"), ("visits", "unique")):
         await api.define(board, rule=rule, members="items")
         await play(api, board, "post", actor="guest")
-    await api.define("hot", rule="trend", windows=named("day"))
+    await api.define("hot", rule="trend", members="players", windows=named("day"))
     for boards, expected in ((["xp", "likes"], ["likes"]), (None, ["hot", "likes", "visits"])):
         merged = await merge(api, boards=boards)
         assert [each["board"] for each in merged["unsearched"]] == expected

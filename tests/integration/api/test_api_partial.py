@@ -88,7 +88,7 @@ async def test_each_error_rejects_only_its_own_entry(api: Api) -> None:
 
 async def test_dot_segments_are_rejected_as_names(api: Api) -> None:
     at = now_ms()
-    await api.define("liked", rule="distinct")
+    await api.define("liked", rule="distinct", members="players")
     await api.define("kept", rule="best", results="keep", windows=[{"name": "day"}])
     liked = [{"member": "..", "actor": "a"}, {"member": "m", "actor": "."}]
     assert refused(await send(api, "/v1/boards/liked/entries", *liked)) == [
@@ -124,7 +124,7 @@ async def test_entries_for_several_boards_are_rejected_individually(api: Api) ->
 
 
 async def test_errors_name_the_rejected_counters(api: Api) -> None:
-    body = {"visits": 1, "gone": 1, "likes": 0.5, "": 1, "hits": 2**53 - 1}
+    body = {"visits": 1, "..": 1, "likes": 0.5, "": 1, "hits": 2**53 - 1}
     answer = await api.post("/v1/counters?partial=true", body)
     assert answer.status == 200, answer
     assert [its and its["value"] for its in answer.body["counters"]] == [
@@ -132,11 +132,11 @@ async def test_errors_name_the_rejected_counters(api: Api) -> None:
         2**53 - 1,
     ]
     assert [(its["index"], its["code"]) for its in answer.body["refused"]] == [
-        (1, "member_erased"),
+        (1, "malformed"),
         (2, "malformed"),
         (3, "malformed"),
     ]
-    assert answer.body["refused"][0]["detail"].startswith("'gone': ")
+    assert answer.body["refused"][0]["detail"].startswith("'..': ")
 
 
 async def test_resent_batch_counts_only_new_entries(api: Api) -> None:

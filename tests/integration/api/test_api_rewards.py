@@ -237,6 +237,6 @@ async def test_feed_offers_both_lists_of_a_window_that_was_defined_again(api):
 
     await play("2026-11-30T13:00:00Z", "2026-11-30T14:00:00Z")
     await eventually(listed, equals=["season:cup"])
-    await api.define("b", rule="sum", windows=[{"name": "all"}])
+    await api.call("PATCH", "/v1/boards/b", {"windows": [{"name": "all"}]})
     await play("2026-11-30T15:00:00Z", "2026-11-30T16:00:00Z")
     await eventually(listed, equals=["season:cup", "season:cup~"])

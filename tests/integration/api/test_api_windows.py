@@ -281,7 +281,7 @@ async def test_removed_and_restored_window_opens_with_its_next_period(
     await api.define("again", rule="sum", windows=[*all_alone, day])
     await written(api, "again", add=1)
     body = {"rule": "sum", "windows": all_alone}
-    removed = await api.call("PUT", "/v1/boards/again", body)
+    removed = await api.call("PATCH", "/v1/boards/again", body)
     assert removed.status == 200
     await api.define("again", rule="sum", windows=[*all_alone, day])
     assert [name for name, _ in await windows(api, "again")] == ["all"]

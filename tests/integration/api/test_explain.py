@@ -92,8 +92,8 @@ async def test_explanation_says_why_a_member_is_not_ranked(regions: Regions) -> 
 
 
 async def test_likes_results_and_uniques(regions: Regions) -> None:
-    await regions.define("likes", rule="distinct", windows=WINDOWS)
-    await regions.define("seen", rule="unique", windows=WINDOWS)
+    await regions.define("likes", rule="distinct", members="players", windows=WINDOWS)
+    await regions.define("seen", rule="unique", members="players", windows=WINDOWS)
     await regions.define(
         "kept", rule="sum", results="keep", windows=[{"name": "day", "grace": "1h"}]
     )

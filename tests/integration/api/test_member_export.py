@@ -40,10 +40,10 @@ BOARDS = {
     "mood": {"rule": "latest", "groups": [{"name": "clan"}]},
     "runs": {"rule": "sum", "results": "keep", "windows": [{"name": "year"}]},
     "recent": {"rule": "sum", "windows": [{"name": "day"}, {"name": "last:3d"}]},
-    "fans": {"rule": "distinct"},
+    "fans": {"rule": "distinct", "members": "players"},
     "posts": {"rule": "distinct", "members": "items", "windows": [{"name": "last:3d"}]},
-    "visits": {"rule": "unique"},
-    "hot": {"rule": "trend"},
+    "visits": {"rule": "unique", "members": "players"},
+    "hot": {"rule": "trend", "members": "players"},
 }
 
 # The section of the export that shows each kind of a member's cells.
@@ -412,7 +412,7 @@ async def test_command_joins_the_pages_into_one_document(agent, tmp_path, monkey
     cli, output = Cli(SimpleNamespace(url=agent.url)), tmp_path / "ann.json"
     data = {"motto": "\u5b89 \x9b31m\u202e\x7f"}
     await send(agent, "PUT", f"profiles/{ANN}", {"name": "Ann", "data": data})
-    await agent.define("posts", rule="distinct")
+    await agent.define("posts", rule="distinct", members="players")
     await write(agent, "posts", "post-1", actor=ANN)
 
     printed = (await cli.call("member", "export", ANN)).stdout

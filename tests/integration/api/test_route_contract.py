@@ -30,11 +30,11 @@ TOKENS = {
 BOARDS = {
     "cup": {"rule": "sum", "windows": [{"name": "day"}, {"name": "all"}]},
     "runs": {"rule": "best", "results": "keep", "windows": [{"name": "day"}]},
-    "likes": {"rule": "distinct"},
+    "likes": {"rule": "distinct", "members": "players"},
 }
 PATH_VALUES = {"board": "cup", "window": "day", "shard": "0", "file": "index.html"}
 BAD_PATH_VALUES = {"board": "NO", "window": "never", "shard": "99"}
-REQUIRED_QUERIES = {"show_score_rank": {"score": "1"}}
+REQUIRED_QUERIES = {"show_score_rank": {"score": "1"}, "set_score": {"window": "all"}}
 ENTRY = {"member": "ann", "add": 1}
 HUGE = 10**30  # valid in JSON, but not in msgpack
 BODIES = {

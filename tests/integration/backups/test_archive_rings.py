@@ -231,7 +231,7 @@ async def test_every_kind_of_accepted_entry_is_archived_and_no_other(tmp_path):
         assert await game.find("counters", "visits") == []
         await game.define("laps", "eu", rule="latest", decimals=2, groups=[{"name": "clan"}])
         for rule in ("sum", "distinct", "unique", "trend"):
-            await game.define(rule, "eu", rule=rule)
+            await game.define(rule, "eu", rule=rule, members="players")
         keyed = {"board": "sum", "add": 3, "key": "k\x1b[2J", "at": at(minutes=-1)}
         for member in (*members(0, 1), *members(1, 1)):
             entries = [

@@ -34,7 +34,13 @@ async def play(site, name, scores, board="b"):
 async def test_a_backup_from_before_a_split_is_merged_whole(before, after, first, tmp_path):
     async with splittable(before, tmp_path) as site:
         ring, session, us = site.ring, site.session, site.ring["us"]
-        await send(session, us, "PUT", "/v1/boards/hot", {"rule": "trend", "half_life": "7d"})
+        await send(
+            session,
+            us,
+            "PUT",
+            "/v1/boards/hot",
+            {"rule": "trend", "members": "players", "half_life": "7d"},
+        )
         await add(session, us, "ann", 42)
         await settled(ring)
         await ring.stop("us")

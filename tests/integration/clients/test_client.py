@@ -93,7 +93,7 @@ async def test_pages_go_through_a_whole_board(game: AsyncClient) -> None:
 
 
 async def test_likes_count_once_for_each_actor(game: AsyncClient) -> None:
-    await game.define("likes", rule="distinct")
+    await game.define("likes", rule="distinct", members="players")
     for actor in ("a/b", "ü", "a/b"):
         await game.like("likes", "clip/7", actor)
     last = await game.unlike("likes", "clip/7", "ü")
@@ -104,7 +104,7 @@ async def test_likes_count_once_for_each_actor(game: AsyncClient) -> None:
 
 
 async def test_a_trend_board_gets_no_key(game: AsyncClient) -> None:
-    await game.define("hot", rule="trend")
+    await game.define("hot", rule="trend", members="players")
     assert (await game.add("hot", "clip", 3)).score["all"] == 3
     await game.send_later(Entry("hot", "clip", add=2))
     game.tally.add("hot", "clip")
@@ -140,7 +140,7 @@ async def test_an_entry_whose_key_cannot_be_left_out_is_refused_once() -> None:
 async def test_a_board_that_turns_into_a_trend_gets_no_key_any_more(api: Api) -> None:
     back: list[TallyringError] = []
     async with AsyncClient(api.url, on_refused=lambda _, error: back.append(error)) as game:
-        trend = {"rule": "trend", "windows": [{"name": "all"}]}
+        trend = {"rule": "trend", "members": "players", "windows": [{"name": "all"}]}
         for board in ("turns", "turned"):
             await game.define(board, rule="sum")
             await game.add(board, "clip")
@@ -157,7 +157,7 @@ async def test_a_like_waits_only_for_its_own_actor_in_any_worker(api, tmp_path, 
     monkeypatch.setattr("tallyring._outbox.file_lock.FROZEN_S", 3600)
     file = tmp_path / "outbox"
     async with AsyncClient(api.url, outbox=file) as one, AsyncClient(api.url, outbox=file) as two:
-        await one.define("orderly", rule="distinct")
+        await one.define("orderly", rule="distinct", members="players")
         with closing(Outbox(file)) as slow_sender:
             await eventually(slow_sender.claim)
             await one.send_later(Entry("orderly", "clip", actor="ann"))
@@ -174,7 +174,7 @@ async def test_one_members_rate_limit_delays_nobody_else(api, tmp_path):
     file = tmp_path / "outbox"
     async with AsyncClient(api.url, outbox=file, timeout_s=3) as game:
         await game.create("flooded", rule="sum", rate={"per_member": 1, "per_s": 3600})
-        await game.create("hearts", rule="distinct")
+        await game.create("hearts", rule="distinct", members="players")
         assert [(await game.add("flooded", "eve")).queued for _ in range(2)] == [False, True]
         for actor in range(20):
             liked = await game.like("hearts", "clip", actor)
@@ -190,7 +190,7 @@ async def test_one_members_rate_limit_delays_nobody_else(api, tmp_path):
         assert len(outbox) == 1
 
 
-async def test_create_keeps_what_define_removes(game, caplog):
+async def test_create_keeps_what_define_cannot_remove(game):
     example = {"rule": "sum", "windows": ["day"]}
     assert (await game.create("prizes", **example)).created
     day = {"name": "day", "keep": "30d"}
@@ -198,14 +198,17 @@ async def test_create_keeps_what_define_removes(game, caplog):
     again = await game.create("prizes", **example)
     assert (again.created, again.changed, again.definition) == (False, False, changed.definition)
     assert not changed.removed
-    assert "prizes" not in caplog.text
-    replaced = await game.define("prizes", **example)
-    assert sorted(replaced.removed) == ["review", "windows.day.keep", "windows.week"]
-    assert "windows.week" in caplog.text
+    with pytest.raises(TallyringError, match="board_conflict"):
+        await game.define("prizes", **example)
+    await game.update("prizes", review=None)
+    assert sorted((await game.define("prizes", **example)).removed) == [
+        "windows.day.keep",
+        "windows.week",
+    ]
     assert not (await game.define("prizes", **example, grow_only=True)).removed
     await game.request("DELETE", "/v1/boards/prizes")
     assert (await game.create("prizes", rule="best")).generation == 1
-    racing = [game.create("raced", rule=rule) for rule in ("sum", "best", "mean")]
+    racing = [game.create("raced", rule="sum", ties=ties) for ties in ("first", "last", "member")]
     assert sum(board.created for board in await asyncio.gather(*racing)) == 1
 
 
@@ -243,13 +246,13 @@ async def test_async_on_refused_runs_on_the_applications_loop(api):
 async def test_a_full_disk_has_no_entry_sent_twice(api: Api, tmp_path: Path) -> None:
     refuse(tmp_path / "outbox", "DELETE")
     async with AsyncClient(api.url, outbox=tmp_path / "outbox") as game:
-        await game.define("full", rule="trend")
+        await game.define("full", rule="trend", members="players")
         await game.send_later(*[Entry("full", "clip", add=1)] * (BATCH + 1))
         await game.flush(30)
         await game.send_later(Entry("full", "clip", add=1))
         await game.flush(30)
         assert (await game.add("full", "clip")).score["all"] == BATCH + 3
-        await game.define("fans", rule="distinct")
+        await game.define("fans", rule="distinct", members="players")
         assert not (await game.like("fans", "clip", "ann")).queued, "nothing waits"
 
 

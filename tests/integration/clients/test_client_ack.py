@@ -26,7 +26,7 @@ async def urls():
         await all_met(session, ring)
         await settled(ring)
         async with AsyncClient(alone["ap"].url, timeout_s=60) as game:
-            await game.define("hot", rule="trend")
+            await game.define("hot", rule="trend", members="players")
         yield ring["eu"].url, alone["ap"].url, f"http://127.0.0.1:{free_port()}"
 
 

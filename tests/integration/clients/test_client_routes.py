@@ -129,7 +129,7 @@ def write_and_rank(game):
 
 
 def likes_and_results(game):
-    game.create("likes", rule="distinct", windows=["day", "all"])
+    game.create("likes", rule="distinct", members="players", windows=["day", "all"])
     game.like("likes", "clip", "bob")
     liked = game.like("likes", "clip", "ann", at=NOW_MS - 1)
     assert list(game.likes("likes", "clip", after=liked)) == ["ann", "bob"]

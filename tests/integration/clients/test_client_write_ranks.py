@@ -137,7 +137,7 @@ async def test_a_repeated_write_has_the_current_rank_after_a_failover(game, url)
 
 
 async def test_a_board_without_keys_returns_ranks(game):
-    await create(game, "hot", rule="trend")
+    await create(game, "hot", rule="trend", members="players")
     written = await game.write(Entry("hot", "a", add=1), Entry("hot", "b", add=9), rank=True)
     assert [each.rank for each in written] == [2, 1]
 

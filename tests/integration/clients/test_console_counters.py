@@ -202,12 +202,14 @@ async def test_item_has_a_history_and_is_not_its_namesake(api, page):  # noqa: F
     await expect(main).to_contain_text("No active bans")
 
 
-async def test_form_suggests_items_for_likes(api, page):  # noqa: F811
+async def test_form_requires_a_choice_of_members_for_likes(api, page):  # noqa: F811
     await page.goto(f"{api.url}/#/boards")
     await page.get_by_text("Define a new board").click()
     await page.get_by_label("Name", exact=True).fill("likes")
     await page.get_by_label("Scoring rule").select_option("distinct")
-    await expect(page.get_by_text("choose items")).to_be_visible()
+    await expect(page.get_by_label("Members are")).to_have_value("")
+    await page.get_by_role("button", name="Preview").click()
+    await expect(page.get_by_role("alert")).to_contain_text("members")
     await page.get_by_label("Members are").select_option("items")
     await page.get_by_role("button", name="Preview").click()
     await page.get_by_role("button", name="Define likes").click()

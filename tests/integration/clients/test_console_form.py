@@ -31,8 +31,11 @@ UNUSUAL = {
     },
     "mean": {"results": "keep", "best_of": 5, "min_entries": 2, "windows": [WEEK]},
     "best": {"columns": [{"name": "ms", "min": 0, "max": 9.5, "order": "low", "decimals": 1}]},
-    "trend": {"half_life": "6h"},
-    "distinct": {"windows": [{"name": "last:7d", "zone": "America/Chicago", "reset_hour": 3}]},
+    "trend": {"members": "items", "half_life": "6h"},
+    "distinct": {
+        "members": "players",
+        "windows": [{"name": "last:7d", "zone": "America/Chicago", "reset_hour": 3}],
+    },
 }
 
 
@@ -70,7 +73,7 @@ async def submit(page, button):  # noqa: F811
     await page.get_by_role("button", name="Preview", exact=True).click()
     async with page.expect_response(
         lambda response: (
-            response.request.method in ("PUT", "POST")
+            response.request.method in ("PATCH", "POST")
             and "?" not in response.url
             and "/v1/boards/" in response.url
         )
@@ -187,6 +190,32 @@ async def test_season_end_moves_without_a_reset(api, page):  # noqa: F811
     assert (await definition_of(api, "longer"))["windows"][0]["end"].startswith("2090-03-01")
 
 
+@pytest.mark.parametrize("rule", ["sum", "best"])
+async def test_board_created_after_the_preview_is_kept(api, page, rule):  # noqa: F811
+    board = f"raced-{rule}"
+    await open_form(page, api)
+    await fill(page, {"Name": board})
+    await page.get_by_role("button", name="Preview", exact=True).click()
+    define = page.get_by_role("button", name=f"Define {board}")
+    await expect(define).to_be_visible()
+    colleague = await api.define(board, rule=rule, windows=[{"name": "all"}, {"name": "day"}])
+    await define.click()
+    await expect(page.get_by_role("alert")).to_contain_text(f"{board} already exists")
+    assert await definition_of(api, board) == colleague.body["definition"]
+
+
+async def test_edit_removes_a_window_and_single_options(api, page):  # noqa: F811
+    options = {"review": "manual", "add": {"min": 0, "max": 9}}
+    await api.define("trimmed", rule="sum", windows=[{"name": "day"}, {"name": "all"}], **options)
+    await api.post("/v1/boards/trimmed/entries", {"member": "ann", "add": 1})
+    await open_form(page, api, "trimmed")
+    await part(page, "all time").get_by_role("button", name="Remove").click()
+    await fill(page, {"Review before payment": "", "Least per entry": ""})
+    await submit(page, "Change trimmed")
+    after = await definition_of(api, "trimmed")
+    assert (len(after["windows"]), after.get("review"), after["add"]) == (1, None, {"max": 9})
+
+
 async def test_mistakes_are_reported_and_replace_no_board(api, page):  # noqa: F811
     await api.define("taken", rule="sum", rate={"per_member": 5})
     await open_form(page, api)
@@ -259,7 +288,7 @@ async def test_previews_show_the_agents_statement_of_losses(api, page):  # noqa:
     await page.get_by_text("Edit as JSON").click()
     await page.get_by_label("Definition", exact=True).fill('{"rule": "sum"}')
     await page.get_by_role("button", name="Preview", exact=True).click()
-    await expect_statement("PUT", {"rule": "sum"})
+    await expect_statement("PATCH", {"windows": [{"name": "all"}]})
     await expect(page.get_by_role("alert")).to_have_count(0)  # the warnings would repeat them
     await expect(page.get_by_role("button", name="Change steps")).to_have_class("danger")
 

@@ -188,7 +188,7 @@ async def test_final_standings_link_to_groups_and_certified_results(api, page): 
 
 
 async def test_counters_and_items_are_not_called_players(api, page):  # noqa: F811
-    await api.define("likes", rule="distinct")
+    await api.define("likes", rule="distinct", members="players")
     await api.post("/v1/boards/likes/entries", {"member": "clip", "actor": "ann"})
     await api.post("/v1/boards/counters/entries", {"member": "visits", "add": 7})
     for board, member, noun in (("counters", "visits", "counter"), ("likes", "clip", "item")):

@@ -104,7 +104,7 @@ async def agent(request):
         await game.add("wide", "leader", 30)
         await game.import_scores("wide", {"leader": 30})
         await game.define("empty", rule="best")
-        await game.define("visits", rule="unique")
+        await game.define("visits", rule="unique", members="players")
         await game.like("visits", "home", "ann")
         await game.define("retired", rule="best")
         await game.request("DELETE", "/v1/boards/retired")

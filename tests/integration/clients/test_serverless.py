@@ -214,7 +214,7 @@ async def test_worker_recipe_counts_sequential_and_concurrent_views(tmp_path, re
 
 @needs_workerd
 async def test_concurrent_flushes_send_keyless_entries_once(worker, relay, game):
-    await game.create("trending", rule="trend", half_life="1h")
+    await game.create("trending", rule="trend", members="players", half_life="1h")
     await asyncio.gather(*(worker.run("trend", "song") for _ in range(VIEWS)))
     assert await worker.run("flush") == {}
     # The board rejects the first entries, which have keys.

@@ -17,7 +17,17 @@ async def test_windows_and_keys_on_the_command_line() -> None:
         call, says = line.call, line.says
         await says("board", "define", "b", "--rule", "sum")
         week = "week,zone=Europe/Berlin,keep=8d"
-        await says("board", "define", "fans", "--rule", "distinct", "--window", week)
+        await says(
+            "board",
+            "define",
+            "fans",
+            "--rule",
+            "distinct",
+            "--members",
+            "players",
+            "--window",
+            week,
+        )
         both = ("--rule", "sum", "--window", "day", "--window", "all")
         assert "Losses" not in await says("board", "define", "w", *both)
         await says("add", "w", "ann", "1")

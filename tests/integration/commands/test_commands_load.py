@@ -81,7 +81,7 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
             ["board", "create", "old", "--rule", "sum"],
             ["board", "retire", "old"],
             ["board", "delete", "old"],
-            ["board", "define", "votes", "--rule=distinct"],
+            ["board", "define", "votes", "--rule=distinct", "--members=items"],
             ["remove-likes", "votes", "eve"],
             ["merge", "eve", "--into=ann"],
             ["ban", "eve"],

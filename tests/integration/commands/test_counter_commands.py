@@ -108,9 +108,10 @@ async def test_redis_hash_is_imported_with_a_prefix(cli, old_redis):
     assert "--redis-pattern" in await cli.fails("counters", "import", url, "--redis-key", "p*")
 
 
-async def test_members_option_is_suggested_shown_and_kept(cli):
+async def test_members_option_is_required_shown_and_kept(cli):
     define = ("board", "define", "--rule", "distinct")
-    assert "--members items" in (await cli.call(*define, "fans")).stderr
+    assert "malformed" in await cli.fails(*define, "fans")
+    await cli.says(*define, "fans", "--members", "players")
     assert not (await cli.call(*define, "fans")).stderr
     assert not (await cli.call(*define, "likes", "--members", "items")).stderr
     for change in ("update --public", "reset", "reset --rule unique", "define --rule unique"):

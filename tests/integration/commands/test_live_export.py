@@ -21,7 +21,13 @@ BANDS = [{"name": "gold", "top": 3}, {"name": "last", "bottom_percent": 30}]
 SLIDING = [{"name": "last:7d"}]
 COLUMNS = [{"name": "a", "min": 0, "max": 9}, {"name": "b", "min": 0, "max": 9, "order": "low"}]
 BOARDS = {
-    f"{rule}-{order}-{ties}": {"rule": rule, "order": order, "ties": ties, "bands": BANDS}
+    f"{rule}-{order}-{ties}": {
+        "rule": rule,
+        "members": "players",
+        "order": order,
+        "ties": ties,
+        "bands": BANDS,
+    }
     for rule, order in (("sum", "high"), ("best", "low"))
     for ties in ("first", "last", "shared", "member")
 } | {
@@ -29,14 +35,14 @@ BOARDS = {
     "columns": {"rule": "best", "columns": COLUMNS},
     "results": {"rule": "sum", "results": "keep", "best_of": 2, "windows": [{"name": "day"}]},
     "mean": {"rule": "mean", "min_entries": 3},
-    "distinct": {"rule": "distinct"},
+    "distinct": {"rule": "distinct", "members": "players"},
     "items": {"rule": "distinct", "members": "items"},
-    "unique": {"rule": "unique"},
-    "trend": {"rule": "trend", "windows": [{"name": "day"}]},
-    "decaying": {"rule": "trend", "half_life": "1h"},
+    "unique": {"rule": "unique", "members": "players"},
+    "trend": {"rule": "trend", "members": "players", "windows": [{"name": "day"}]},
+    "decaying": {"rule": "trend", "members": "players", "half_life": "1h"},
     "sliding-sum": {"rule": "sum", "windows": SLIDING},
     "sliding-best": {"rule": "best", "ties": "shared", "windows": SLIDING},
-    "sliding-unique": {"rule": "unique", "windows": SLIDING},
+    "sliding-unique": {"rule": "unique", "members": "players", "windows": SLIDING},
 }
 
 

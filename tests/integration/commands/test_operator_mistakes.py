@@ -78,20 +78,18 @@ async def board_with_history(ring, board):
     assert await scores(ring, board) == (5010, 10)
 
 
-async def test_set_score_on_several_windows_shows_each_change_and_asks(ring):
+async def test_set_score_changes_only_the_named_window(ring):
     await board_with_history(ring, "xp")
     line = ("board", "set-score", "xp", "ann", "4000", "--reason=refund")
-    code, shown = await in_terminal(ring, "n", *line, who="only-admin")
-    assert code == 1
-    assert all(text in shown for text in (": 10 -> 4000", "all: 5010 -> 4000", "--window"))
-    assert "10 -> 4000" in await Cli(ring["eu"]).says(*line, "--dry-run", "--token=boss")
+    code, shown = await in_terminal(ring, "y", *line, who="only-admin")
+    assert (code, QUESTION in shown, "malformed" in shown) == (1, False, True)
+    planned = await Cli(ring["eu"]).says(*line, "--window=all", "--dry-run", "--token=boss")
+    assert "5010 -> 4000" in planned
     assert await scores(ring, "xp") == (5010, 10)
 
-    code, shown = await in_terminal(ring, "n", *line, "--window=all")
+    code, shown = await in_terminal(ring, "n", *line, "--window=all", who="only-admin")
     assert (code, QUESTION in shown, await scores(ring, "xp")) == (0, False, (4000, 10))
-    code, shown = await in_terminal(ring, "y", *line, who="only-admin")
-    assert (code, QUESTION in shown, await scores(ring, "xp")) == (0, True, (4000, 4000))
-    explained = await Cli(ring["eu"]).says("explain", "xp", "ann", "--token=boss")
+    explained = await Cli(ring["eu"]).says("explain", "xp", "ann", "--window=all", "--token=boss")
     assert "by only-admin: refund" in explained
 
 
@@ -104,19 +102,19 @@ async def test_delete_asks_in_a_terminal(ring):
         assert (await run(ring, "board", "delete", "old", "--dry-run"))["changed"] == is_kept
 
 
-async def test_define_asks_before_it_shortens_a_season_or_restarts_a_retired_board(ring):
-    def define(end):
+async def test_commands_ask_before_they_shorten_a_season_or_restart_a_retired_board(ring):
+    def define(end, command="define"):
         window = f"--window=season:s1,start=2040-01-01T00:00:00Z,end={end}"
-        return "board", "define", "cup", "--rule=sum", window
+        return "board", command, "cup", "--rule=sum", window
 
     await run(ring, *define("60d"))
     for reply, exit_code, end in (("n", 1, "2040-03-01"), ("y", 0, "2040-01-31")):
-        code, shown = await in_terminal(ring, reply, *define("30d"), who="only-admin")
+        code, shown = await in_terminal(ring, reply, *define("30d", "update"))
         assert (code, QUESTION in shown) == (exit_code, True)
         (season,) = (await run(ring, "board", "show", "cup"))["definition"]["windows"]
         assert season["end"].startswith(end)
 
-    script = await Cli(ring["eu"]).call(*define("20d"), "--token=boss")
+    script = await Cli(ring["eu"]).call(*define("20d", "update"), "--token=boss")
     summary, change, *_ = script.stdout.splitlines()
     assert (script.exit_code, summary) == (0, "cup: changed (generation 0, version 3)")
     assert change.index("2040-01-31") < change.index("2040-01-21")
@@ -127,18 +125,20 @@ async def test_define_asks_before_it_shortens_a_season_or_restarts_a_retired_boa
     assert (code, QUESTION in shown, "season:s1 cannot be exported" in shown) == (1, True, True)
 
 
-async def test_define_asks_before_it_lowers_keep_and_a_script_gets_a_warning(ring):
-    def define(keep):
-        return "board", "define", "steps", "--rule=sum", f"--window=week,keep={keep}"
+async def test_only_update_lowers_keep_and_it_asks_first(ring):
+    def define(keep, command="define"):
+        return "board", command, "steps", "--rule=sum", f"--window=week,keep={keep}"
 
     await run(ring, *define("8d"))
     await run(ring, "add", "steps", "ann", 10)
     code, shown = await in_terminal(ring, "n", *define("131d"))
     assert (code, QUESTION in shown) == (0, False)
-    code, shown = await in_terminal(ring, "n", *define("8d"))
+    code, shown = await in_terminal(ring, "y", *define("8d"))
+    assert (code, QUESTION in shown, "board_conflict" in shown) == (1, False, True)
+    code, shown = await in_terminal(ring, "n", *define("8d", "update"))
     assert (code, QUESTION in shown, shown.count("expire 123d earlier")) == (1, True, 1)
 
-    script = await Cli(ring["eu"]).call(*define("8d"), "--token=boss")
+    script = await Cli(ring["eu"]).call(*define("8d", "update"), "--token=boss")
     assert (script.exit_code, "steps: changed" in script.stdout) == (0, True)
     assert script.stderr.startswith("warning: week:")
 
@@ -151,7 +151,7 @@ async def test_create_leaves_an_existing_board_and_asks_before_restarting_a_reti
     assert await outcome("--rule=sum", "--dry-run") == (True, True)
     assert await outcome("--rule=sum") == (True, True)
     await run(ring, "add", "fresh", "ann", 10)
-    for other in (("--rule=best",), ("--rule=sum", "--window=day")):
+    for other in (("--rule=sum", "--ties=last"), ("--rule=sum", "--window=day")):
         assert await outcome(*other, "--dry-run") == await outcome(*other) == (False, False)
     line = ("board", "create", "fresh", "--rule=sum", "--window=day")
     code, shown = await in_terminal(ring, "n", *line, who="only-admin")

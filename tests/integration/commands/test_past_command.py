@@ -192,7 +192,7 @@ async def test_an_edited_file_needs_replace_and_keeps_live_entries(board):
     ],
 )
 async def test_a_mistake_names_its_remedy_and_writes_nothing(board, rule, rows, options, advice):
-    await board.define(f"--rule {rule} --window all --window day")
+    await board.define(f"--rule {rule} --members players --window all --window day")
     assert advice in await board.cli.fails(*board.command(rows, *options))
     await board.shows("all")
 

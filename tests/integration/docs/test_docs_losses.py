@@ -12,6 +12,7 @@ from tests.unit.shown_output import assert_shown
 
 MONDAY = date(2040, 3, 5)
 DEFINE = ("board", "define", "steps", "--rule=sum", "--window=day")
+UPDATE = ("board", "update", "steps", "--window=day,keep=8d")
 
 
 async def test_dry_runs_name_an_imported_history(tmp_path):
@@ -27,8 +28,9 @@ async def test_dry_runs_name_an_imported_history(tmp_path):
         await cli.says("board", "update", "steps", "--window=day,keep=131d")
         await cli.says("board", "import", "steps", history, "--past")
 
-        assert_shown(shown.body, (await cli.call(*DEFINE, "--dry-run")).stdout)
-        (advice,) = (await cli.answers(*DEFINE, "--dry-run"))["losses"]["advice"]
+        assert "board_conflict" in await cli.fails(*DEFINE)
+        assert_shown(shown.body, (await cli.call(*UPDATE, "--dry-run")).stdout)
+        (advice,) = (await cli.answers(*UPDATE, "--dry-run"))["losses"]["advice"]
         _, *export, _ = advice.split("'")[1].split()
         assert (await cli.answers(*export, tmp_path / "copy.csv"))["rows"] == 59 * 12
         for command in ("reset", "retire"):

@@ -173,7 +173,7 @@ async def test_seats_vacated_before_certification_count_in_live_and_final_moves(
 
 async def test_erased_member_keeps_its_seat_on_a_board_that_is_read_by_totals(finals, game):
     erased, *others = players = [members(1, 32)[-1], *PLAYERS[:3]]
-    await finals.board("likes", rule="distinct", groups=[league(4, 2)])
+    await finals.board("likes", rule="distinct", members="players", groups=[league(4, 2)])
     entries = [
         {"member": member, "actor": f"fan{number}"}
         for place, member in enumerate(players)

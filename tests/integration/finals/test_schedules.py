@@ -129,7 +129,7 @@ async def test_previous_week_works_on_every_read_route(finals, tmp_path):
     await finals.set_clock("2027-05-05T12:00:00Z")
     windows = [{"name": "week", "keep": "2d"}]
     await finals.define("xp", "eu", rule="sum", results="keep", windows=windows)
-    await finals.define("fans", "eu", rule="distinct", windows=windows)
+    await finals.define("fans", "eu", rule="distinct", members="players", windows=windows)
     await finals.write("eu", "xp", member=CY, add=3, key="k", at=finals.now)
     await finals.write("eu", "fans", member=CY, actor=ANN)
     await finals.set_clock("2027-05-11T12:00:00Z")

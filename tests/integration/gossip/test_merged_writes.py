@@ -39,7 +39,7 @@ BOARDS = {
     "best": {"rule": "best", "score": {"min": 0, "max": 8}, "groups": [{"name": "clan"}]},
     "latest": {"rule": "latest"},
     "mean": {"rule": "mean"},
-    "distinct": {"rule": "distinct"},
+    "distinct": {"rule": "distinct", "members": "players"},
 }
 OPTIONS = WriteOptions("application/json", partial=False, replicated=False, token=None)
 A, B = (next(f"m{n}" for n in range(99) if shard_of(b"m%d" % n, 4) == shard) for shard in (1, 2))

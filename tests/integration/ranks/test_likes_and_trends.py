@@ -30,7 +30,7 @@ async def running(names, shards):
 async def test_an_unlike_cancels_the_like_of_an_earlier_day(shards, calendar):
     async with running(("a", "b"), shards) as game:
         windows = [{"name": name} for name in ("all", calendar, "last:7d")]
-        await game.define("likes", rule="distinct", windows=windows)
+        await game.define("likes", rule="distinct", members="players", windows=windows)
         actors_of = "boards", "likes", "actors", "clip"
 
         async def get(*parts):
@@ -75,7 +75,7 @@ async def test_an_unlike_cancels_the_like_of_an_earlier_day(shards, calendar):
 @pytest.mark.parametrize("shards", [1, 4])
 async def test_a_trend_ranks_equal_scores_by_their_weights(shards):
     async with running(("a",), shards) as game:
-        await game.define("hot", rule="trend", half_life="6h")
+        await game.define("hot", rule="trend", members="players", half_life="6h")
         viewed = ["new", "m2", "m9", "m1", "m7", "m3", "m8", "m4", "m6", "m5", "old"]
         for age, member in enumerate(viewed):
             await game.write("a", "hot", member=member, add=1, at=at(minutes=-30 * age))

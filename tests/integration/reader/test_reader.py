@@ -291,7 +291,9 @@ async def test_entries_reach_their_shards_directly_even_on_a_new_board(region):
         return sum(float(each.split()[-1]) for each in counted if '"/v1/entries"' in each)
 
     for board in ("likes-1", "likes-2", "likes-3"):
-        await region.ask("PUT", f"/v1/boards/{board}", {"rule": "distinct"}, agent.url)
+        await region.ask(
+            "PUT", f"/v1/boards/{board}", {"rule": "distinct", "members": "players"}, agent.url
+        )
         batches = [
             {"entries": [{"board": board, "member": name, "actor": f"a{n}"} for name in members]}
             for n in range(10)

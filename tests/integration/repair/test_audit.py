@@ -137,7 +137,7 @@ async def test_every_difference_is_named_and_mended() -> None:
 
 async def _codes_of_an_audit_that_could_not(ring: LocalRing) -> None:
     for board, *definition in (
-        ("hot", "--rule", "trend", "--half-life", "1h"),
+        ("hot", "--rule", "trend", "--members", "players", "--half-life", "1h"),
         ("lately", "--rule", "sum", "--window", "last:7d"),
     ):
         assert (await Cli(ring["eu"]).call("board", "define", board, *definition)).exit_code == 0

@@ -207,6 +207,6 @@ async def test_retry_that_a_late_import_counts_twice_is_corrected(ring):
     advice = "compare the scores with your own records, and correct them"
     async with following_advice("late_facts", advice, alarm_reader(a)) as message:
         assert CLEARS_IN_A_DAY in message
-        await correct(a, "daily", "cy", 10)
+        await correct(a, "daily", "cy", 10, "all")
         await skip_time(DAY_S)
     await assert_total([a], "cy", 10)

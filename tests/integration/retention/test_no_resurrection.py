@@ -44,7 +44,7 @@ class Life:
         regions, points, brief = self.regions, self.points, self.brief
         await regions.define(points, rule="sum")
         await regions.define(brief, rule="sum", windows=BRIEF)
-        await regions.define(self.likes, rule="distinct")
+        await regions.define(self.likes, rule="distinct", members="players")
         await regions.define(self.runs, rule="best", results="keep", windows=[{"name": "day"}])
         sums = {self.banned: 1, self.erased: 2, "ann": 3}
         for member, add in sums.items():

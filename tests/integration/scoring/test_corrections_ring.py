@@ -64,7 +64,7 @@ async def test_commands(regions):
         "board", "define", "xp", "--rule=sum", "--window=all", "--window", week
     )
     assert "minute" in created
-    assert "board update" in await cli.says("board", "define", "xp", "--rule=sum", "--dry-run")
+    assert "week: removed" in await cli.says("board", "define", "xp", "--rule=sum", "--dry-run")
     updated = await cli.answers("board", "update", "xp", "--ties=shared", "--max=900")
     assert {change["field"] for change in updated["changes"]} == {"ties", "score"}
     updated = await cli.answers("board", "update", "xp", "--window=week,keep=99d", "--window=day")
@@ -75,7 +75,8 @@ async def test_commands(regions):
     assert "month" in await cli.fails("board", "update", "xp", "--remove-window=month")
     await cli.fails("board", "update", "xp")
 
-    assert "-5" in await cli.says("board", "set-score", "xp", "ann", "-5", "--reason=penalty")
+    line = ("board", "set-score", "xp", "ann", "-5", "--window=all", "--reason=penalty")
+    assert "-5" in await cli.says(*line)
     assert "penalty" in await cli.says("explain", "xp", "ann")
     removed = await cli.answers("board", "remove-score", "xp", "ann", "--window=all")
     assert (removed["previous"], removed["score"]) == ({"all": -5}, {"all": None})

@@ -116,9 +116,9 @@ BOARDS = {
     "sum": ({"rule": "sum", "decimals": 1}, lambda n: {"add": (n - 4) / 2}),
     "best": ({"rule": "best", "order": "low"}, lambda n: {"score": n, "data": {"car": n}}),
     "mean": ({"rule": "mean", "min_entries": 2}, lambda n: {"add": n}),
-    "distinct": ({"rule": "distinct"}, lambda n: {"actor": f"a{n}"}),
-    "unique": ({"rule": "unique"}, lambda n: {"actor": f"a{n}"}),
-    "trend": ({"rule": "trend", "half_life": "1h"}, lambda n: {"add": n}),
+    "distinct": ({"rule": "distinct", "members": "players"}, lambda n: {"actor": f"a{n}"}),
+    "unique": ({"rule": "unique", "members": "players"}, lambda n: {"actor": f"a{n}"}),
+    "trend": ({"rule": "trend", "members": "players", "half_life": "1h"}, lambda n: {"add": n}),
     "sliding": ({"rule": "sum", "windows": [{"name": "last:7d"}]}, lambda n: {"add": n}),
     "divided": ({"rule": "sum", "groups": [{"name": "league", "size": 9}]}, lambda n: {"add": n}),
 }
@@ -151,7 +151,7 @@ def test_listed_and_looked_up_scores_equal_the_ranked_ones(ring, board):
 @pytest.mark.parametrize("window", ["all", "last:7d"])
 def test_feed_has_counts_and_the_likes_of_one_user(ring, window):
     (eu, us), random, board = ring.both, Random(3), f"feed-{window[:3]}"
-    ring.define(board, rule="distinct", windows=[{"name": window}])
+    ring.define(board, rule="distinct", members="players", windows=[{"name": window}])
     likes = {str(item): set() for item in range(100)}
     for _ in range(2):
         ring.advance(days=1)
@@ -177,7 +177,7 @@ def test_feed_has_counts_and_the_likes_of_one_user(ring, window):
 
 def test_unlike_with_after_follows_a_like_from_another_region(ring):
     eu, us = ring.both
-    ring.define("undo", rule="distinct")
+    ring.define("undo", rule="distinct", members="players")
     paths = [f"boards/undo/actors/{item}/ann" for item in range(20)]
     ring.partition("us")
     after = eu("PUT", paths[0])["position"]

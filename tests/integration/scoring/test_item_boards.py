@@ -64,7 +64,7 @@ async def test_erasure_keeps_the_item_and_removes_the_actor(ring):
     eu("PUT", "boards/likes/actors/42/cy")
     await shows(ring, "42", likes=4, views=900)
     assert us.lookup("likes", ["42"], "42")[0].items() >= {"score": 4, "present": False}.items()
-    eu("PUT", "boards/views/entries/42", {"score": 7, "reason": "bots"})
+    eu("PUT", "boards/views/entries/42", {"score": 7, "reason": "bots"}, window="all")
     await shows(ring, "42", views=7)
 
 
@@ -105,8 +105,14 @@ def test_members_is_fixed_at_creation(ring):
     definition = eu("GET", "boards/likes")["definition"]
     assert not eu("PUT", "boards/likes", definition)["changed"]
     assert eu.send("PATCH", "boards/xp", {"members": "items"}).code == "board_conflict"
-    assert eu.send("PUT", "boards/likes", {"rule": "distinct"}).code == "board_conflict"
-    assert eu.send("POST", "boards/likes/reset", {"rule": "distinct"}).code == "board_conflict"
+    assert (
+        eu.send("PUT", "boards/likes", {"rule": "distinct", "members": "players"}).code
+        == "board_conflict"
+    )
+    assert (
+        eu.send("POST", "boards/likes/reset", {"rule": "distinct", "members": "players"}).code
+        == "board_conflict"
+    )
 
 
 async def test_final_standings_of_a_retired_item_board_have_no_profiles(ring):

@@ -76,7 +76,7 @@ async def never_negative(regions: Regions, board: str) -> AsyncIterator[Counter[
 
 
 async def test_2000_taps_of_50_players_with_double_taps_and_a_partition(regions: Regions) -> None:
-    await regions.define("taps", rule="distinct", windows=WINDOWS)
+    await regions.define("taps", rule="distinct", members="players", windows=WINDOWS)
     seeded = random.Random(SEED)
     players = [f"p{number}" for number in range(PLAYERS)]
     # The last word of each region that had one while the links were cut.
@@ -122,7 +122,7 @@ async def test_after_unlike_here_and_like_there_exactly_one_like_is_left(
     regions: Regions, before: bool, unlikes_first: bool
 ) -> None:
     board = f"one-{int(before)}{int(unlikes_first)}"
-    await regions.define(board, rule="distinct", windows=WINDOWS)
+    await regions.define(board, rule="distinct", members="players", windows=WINDOWS)
     if before:
         await tap(regions, "c", board, "clip-1", "ann", True)
         await regions.holds({board: {"all": {"clip-1": 1}, DAY: {"clip-1": 1}}})

@@ -101,7 +101,9 @@ def boards_of_all_rules() -> list[Board]:
 
 async def define(regions: Regions, board: Board, **more: Any) -> None:
     windows = [{"name": board.window.partition(":")[0]}]
-    await regions.define(board.name, **board.rules.document(windows=windows, **more))
+    await regions.define(
+        board.name, **board.rules.document(windows=windows, members="players", **more)
+    )
 
 
 def p_and_q(board: Board, lines: list[tuple[Any, ...]]) -> None:

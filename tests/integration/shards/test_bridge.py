@@ -89,7 +89,7 @@ async def assert_consistent(regions):
 async def test_every_kind_of_write_crosses_in_both_directions(before, after):
     async with splittable(("eu", "us"), before) as regions:
         await regions.board("cup", groups=[{"name": "country"}], key_retention="1d")
-        await regions.define("likes", "eu", rule="distinct")
+        await regions.define("likes", "eu", rule="distinct", members="players")
         await regions.play("eu", "cup", {"ann": 10, "cheat": 99, "gone": 5})
         await shows(regions, "cup", {"ann": 10, "cheat": 99, "gone": 5})
         await regions.ring.stop("eu")

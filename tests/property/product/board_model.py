@@ -154,10 +154,10 @@ class Board:
         if (member, self.name) in model.bans or (table and member in table.disqualified):
             return True
         is_banned = (member, None) in model.bans and not self.definition.has_items
-        return is_banned or self.is_erased(member)
+        return self.is_erased(member) or (is_banned and member not in model.erased)
 
     def is_erased(self, member):
-        return member in self.model.erased and not self.definition.has_items
+        return member in self.model.erased and self.definition.has_players
 
     def has_scores(self, table):
         return any(score and not self.is_erased(m) for m, score in table.scores.items())

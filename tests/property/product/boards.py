@@ -49,6 +49,11 @@ class Definition:
         return self.name == "counters"
 
     @property
+    def has_players(self):
+        """Whether erasures apply to its members."""
+        return not (self.has_items or self.is_counters)
+
+    @property
     def is_adjustable(self):
         """Whether scores can be set, removed and imported."""
         return self.rule in ADJUSTABLE_RULES and not self.keeps_results
@@ -63,8 +68,8 @@ class Definition:
 
     @property
     def merges_scores(self):
-        has_players = not (self.has_items or self.is_counters)
-        return has_players and not self.keeps_results and self.rule in (*ADJUSTABLE_RULES, "mean")
+        is_mergeable = not self.keeps_results and self.rule in (*ADJUSTABLE_RULES, "mean")
+        return self.has_players and is_mergeable
 
     @property
     def yesterday_window(self):
@@ -110,8 +115,7 @@ class Definition:
             document["key_retention"] = f"{self.key_retention}s"
         if self.keeps_results:
             document["results"] = "keep"
-        if self.has_items:
-            document["members"] = "items"
+        document["members"] = "items" if self.has_items else "players"
         if self.has_review:
             document["review"] = "manual"
         return document

@@ -96,7 +96,7 @@ class Model:
         return self.boards[name]
 
     def check_not_erased(self, member, board=None):
-        if member in self.erased and not (board and board.definition.has_items):
+        if member in self.erased and (board is None or board.definition.has_players):
             raise RejectedError("member_erased")
 
     def advance(self, now):

@@ -8,6 +8,7 @@ from dataclasses import replace
 from math import inf
 
 from tests.property.product.board_model import ASSIGNED, Board, TierChange
+from tests.property.product.comparison import ResponseError, expect
 from tests.property.product.model import REGIONS, require
 from tests.property.product.scores import Result, new_score
 from tests.property.product.step import Step, step
@@ -27,7 +28,7 @@ def _draw_window(pick, board):
 
 @step
 class Correct(Step):
-    """Sets a score, or removes it if `value` is None. Without `window`, it does so in all."""
+    """Sets a score, or removes it if `value` is None. Without `window`, a removal covers all."""
 
     board: str
     member: str
@@ -41,7 +42,8 @@ class Correct(Step):
     def draw(cls, pick):
         board = pick.board(lambda each: each.is_adjustable)
         value = None if pick.chance(0.3) else pick.value()
-        window = None if pick.chance(0.4) else _draw_window(pick, board)
+        may_omit = pick.chance(0.4) and (value is None or len(board.definition.windows) == 1)
+        window = None if may_omit else _draw_window(pick, board)
         return cls(board.name, pick.scored_member(board), value, window)
 
     def apply(self, model):
@@ -428,10 +430,14 @@ class MoveSeasonEnd(Step):
     async def send(self, ring, model):
         document = model.board(self.board).definition.document(self.end)
         if model.now // 60 % 2:
-            await ring.write("define_board", model.home, document, board=self.board)
-        else:
-            patch = {"windows": document["windows"]}
-            await ring.write("update_board", model.home, patch, board=self.board)
+            try:
+                await ring.write("define_board", model.home, document, board=self.board)
+            except ResponseError as error:  # only an update may shorten a season
+                expect(f"the definition of {self.board}", error.code, "board_conflict")
+            else:
+                return
+        patch = {"windows": document["windows"]}
+        await ring.write("update_board", model.home, patch, board=self.board)
 
 
 @step

@@ -105,7 +105,7 @@ def _stores_the_same(before: Board, after: Board) -> bool:
     old, new = before.definition, after.definition
     if old is None or new is None:
         return False
-    options = ("windows", "groups", "key_retention")
+    options = ("windows", "groups", "key_retention", "review")
     return all(getattr(old, option) == getattr(new, option) for option in options)
 
 

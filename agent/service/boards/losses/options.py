@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import inf
 
 from agent.boards.catalog import Board
-from agent.boards.definition import Definition
+from agent.boards.definition import MANUAL, Definition
 from agent.boards.leagues import BoardLeague, leagues_of
 from agent.boards.windows.series import KEYS
 from agent.boards.windows.spec import WindowSpec, series_of
 from agent.crdt.tier import TIERS_WINDOW
-from agent.durations import duration_text
+from agent.durations import duration_text, parse_duration
 from agent.service.boards.generations import as_exported
 from agent.service.boards.losses.inventory import TierCount, WindowIds
 from agent.service.boards.losses.statement import Loss, plural
@@ -26,11 +27,14 @@ def option_losses(before: Board, after: Board, stored: WindowIds) -> Iterator[Lo
         return
     if new is not None:
         yield from _shortened_seasons(old, new)
+        yield from _weakened_reviews(old, new)
         if any(series.name == KEYS.name for series in stored):
             yield from _shortened_keys(old, new)
     if any(series.generation == before.generation for series in scored_windows(stored)):
         continued = new if after.generation == before.generation else None
         yield from _score_details(old, continued)
+        if continued is not None:
+            yield from _divisions_outside_leagues(before, continued, stored)
 
 
 def _restart(before: Board, after: Board) -> Iterator[Loss]:
@@ -74,6 +78,52 @@ def _shortened_seasons(old: Definition, new: Definition) -> Iterator[Loss]:
 def _end_ms(season: WindowSpec) -> int:
     _, _, end_ms = series_of(season).shape_parts
     return end_ms
+
+
+def _weakened_reviews(old: Definition, new: Definition) -> Iterator[Loss]:
+    """The remaining windows whose final standings are no longer held, or for a shorter time."""
+    old_ms, new_ms = _review_ms(old), _review_ms(new)
+    for name, review_ms in new_ms.items():
+        if review_ms >= old_ms.get(name, 0):
+            continue
+        if review_ms:
+            message = f"{name}: the review is shortened from {old.review} to {new.review}"
+            yield Loss("review", "shortened", message, name=name)
+        else:
+            message = f"{name}: the review ends, so new final standings are released unreviewed"
+            yield Loss("review", "cancelled", message, name=name)
+
+
+def _review_ms(definition: Definition) -> dict[str, float]:
+    """By window that can have final standings, how long they are held."""
+    review = definition.review
+    held_ms = inf if review == MANUAL else parse_duration(review, "review") if review else 0
+    return {
+        spec.name: held_ms if spec.review else 0
+        for spec in definition.windows
+        if not (spec.endless or spec.slides)
+    }
+
+
+def _divisions_outside_leagues(before: Board, new: Definition, stored: WindowIds) -> Iterator[Loss]:
+    """A league has divisions in only one window, so those of the other windows are lost."""
+    old = before.definition
+    assert old is not None
+    scored = {each.name for each in scored_windows(stored) if each.generation == before.generation}
+    names = [spec.name for spec in new.windows if spec.name in scored]
+    old_groupings = {grouping.name: grouping for grouping in old.groups or ()}
+    for league in new.groups or ():
+        previous = old_groupings.get(league.name)
+        if previous is None or not league.tiers:
+            continue
+        played = new.league_window(league)
+        divided = [old.league_window(previous)] if previous.tiers else names
+        if lost := [name for name in names if name in divided and name != played]:
+            message = (
+                f"{league.name}: the divisions of {', '.join(lost)} can no longer be read, because"
+                f" the league is played only in {played}"
+            )
+            yield Loss("groups", "unreadable", message, name=league.name)
 
 
 def _shortened_keys(old: Definition, new: Definition) -> Iterator[Loss]:

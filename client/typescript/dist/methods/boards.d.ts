@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0dfecac55e3166d3
+// Made by `make typescript` from eae90b814d8bb267
 import type { Schemas, Scored } from "../types.js";
 import { ModerationMethods } from "./moderation.js";
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
@@ -11,11 +11,15 @@ export type BoardChanges = {
 };
 export type WindowState = Schemas["WindowState"];
 export declare class BoardMethods extends ModerationMethods {
-    /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+    /**
+     * Create a board if it is missing or retired. An existing board is returned unchanged. Throws
+     * `board_conflict` if an option that cannot be changed differs, such as `order`.
+     */
     create<S = number>(board: string, definition: Definition): Promise<Board<S>>;
     /**
-     * Create a board or replace its definition. Logs a warning if that removes anything or moves a
-     * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
+     * Create a board or replace its definition. Throws `board_conflict` if that would lose scores,
+     * final standings, tiers or a review; `update` removes them deliberately. At start-up, use
+     * `create`, which keeps the changes of operators.
      */
     define<S = number>(board: string, definition: Definition): Promise<Board<S>>;
     /** Change only the named fields of a board's definition. */

@@ -1,25 +1,22 @@
-// Made by `make typescript` from 0dfecac55e3166d3
+// Made by `make typescript` from eae90b814d8bb267
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { path } from "../http/transport.js";
 import { ModerationMethods } from "./moderation.js";
 export class BoardMethods extends ModerationMethods {
-    /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+    /**
+     * Create a board if it is missing or retired. An existing board is returned unchanged. Throws
+     * `board_conflict` if an option that cannot be changed differs, such as `order`.
+     */
     async create(board, definition) {
         return this.request("POST", path("boards", board), { body: expanded(definition) });
     }
     /**
-     * Create a board or replace its definition. Logs a warning if that removes anything or moves a
-     * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
+     * Create a board or replace its definition. Throws `board_conflict` if that would lose scores,
+     * final standings, tiers or a review; `update` removes them deliberately. At start-up, use
+     * `create`, which keeps the changes of operators.
      */
     async define(board, definition) {
-        const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
-        if (defined.removed)
-            console.warn(`tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
-                "create() keeps an existing board unchanged");
-        if (defined.shortened)
-            console.warn(`tallyring: define moved the end of ${defined.shortened.join(", ")} on board "${board}" earlier; ` +
-                "create() keeps an existing board unchanged");
-        return defined;
+        return this.request("PUT", path("boards", board), { body: expanded(definition) });
     }
     /** Change only the named fields of a board's definition. */
     async update(board, changes) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 757ba15d1d62bd6b
+// Made by `make typescript` from efc28b1339e707cf
 import { type Id, type WithAnyIds, type WithIds } from "../ids.js";
 import { type Imported, type Rows } from "../importing.js";
 import type { After, Schemas, Score, Scored } from "../types.js";
@@ -27,9 +27,13 @@ export declare class CorrectionMethods extends LeagueMethods {
     private readonly lastCorrection;
     /** Remove a member's score from one window, or by default from all open windows. */
     removeScore<S = number>(board: string, member: Id, options?: CheckedCorrection): Promise<Corrected<S>>;
-    /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+    /**
+     * Set a score in one window. Requires the admin scope. `window` is required if the board has
+     * several. The score keeps its `data` unless that is given; `null` removes it.
+     */
     setScore<S = number>(board: string, member: Id, score: Score, options: CheckedCorrection & {
         reason: string;
+        data?: unknown;
     }): Promise<Corrected<S>>;
     /**
      * Move a member's scores in open windows to another, such as a guest's to a user. Call it again

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 757ba15d1d62bd6b
+// Made by `make typescript` from efc28b1339e707cf
 /** Corrections, merges, retractions and imports of scores. They are retried, but never queued. */
 import { defaultTimes } from "../default-times.js";
 import { path, sought } from "../http/transport.js";
@@ -14,7 +14,10 @@ export class CorrectionMethods extends LeagueMethods {
         const query = this.identified(options, defaultTimes.current(board, member));
         return this.requestWithRegion("DELETE", path("boards", board, "entries", member), { query });
     }
-    /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+    /**
+     * Set a score in one window. Requires the admin scope. `window` is required if the board has
+     * several. The score keeps its `data` unless that is given; `null` removes it.
+     */
     async setScore(board, member, score, options) {
         member = toId("member", member);
         const { window, ...fields } = this.identified(options, defaultTimes.current(board, member));

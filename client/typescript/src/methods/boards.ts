@@ -12,28 +12,21 @@ export type BoardChanges = { [K in keyof Definition]?: Definition[K] | null };
 export type WindowState = Schemas["WindowState"];
 
 export class BoardMethods extends ModerationMethods {
-  /** Create a board if it is missing or retired. An existing board is returned unchanged. */
+  /**
+   * Create a board if it is missing or retired. An existing board is returned unchanged. Throws
+   * `board_conflict` if an option that cannot be changed differs, such as `order`.
+   */
   async create<S = number>(board: string, definition: Definition): Promise<Board<S>> {
     return this.request("POST", path("boards", board), { body: expanded(definition) });
   }
 
   /**
-   * Create a board or replace its definition. Logs a warning if that removes anything or moves a
-   * season's end earlier. At start-up, use `create`, which keeps the changes of operators.
+   * Create a board or replace its definition. Throws `board_conflict` if that would lose scores,
+   * final standings, tiers or a review; `update` removes them deliberately. At start-up, use
+   * `create`, which keeps the changes of operators.
    */
   async define<S = number>(board: string, definition: Definition): Promise<Board<S>> {
-    const defined = await this.request("PUT", path("boards", board), { body: expanded(definition) });
-    if (defined.removed)
-      console.warn(
-        `tallyring: define removed ${defined.removed.join(", ")} from board "${board}"; ` +
-          "create() keeps an existing board unchanged",
-      );
-    if (defined.shortened)
-      console.warn(
-        `tallyring: define moved the end of ${defined.shortened.join(", ")} on board "${board}" earlier; ` +
-          "create() keeps an existing board unchanged",
-      );
-    return defined;
+    return this.request("PUT", path("boards", board), { body: expanded(definition) });
   }
 
   /** Change only the named fields of a board's definition. */

@@ -31,12 +31,15 @@ export class CorrectionMethods extends LeagueMethods {
     return this.requestWithRegion("DELETE", path("boards", board, "entries", member), { query });
   }
 
-  /** Set a score in one window, or in all that contain `at`. Requires the admin scope. */
+  /**
+   * Set a score in one window. Requires the admin scope. `window` is required if the board has
+   * several. The score keeps its `data` unless that is given; `null` removes it.
+   */
   async setScore<S = number>(
     board: string,
     member: Id,
     score: Score,
-    options: CheckedCorrection & { reason: string },
+    options: CheckedCorrection & { reason: string; data?: unknown },
   ): Promise<Corrected<S>> {
     member = toId("member", member);
     const { window, ...fields } = this.identified(options, defaultTimes.current(board, member));
