@@ -377,6 +377,7 @@ _BOARDS = (
         "/v1/boards/{board}",
         definitions.create_board,
         body="definition",
+        query=(PREVIEW,),
         codes=DEFINITION_CODES,
     ),
     Route(
@@ -832,7 +833,7 @@ _MODERATION = (
         "/v1/members/{member}",
         erasures.erase_member,
         query=(DRY_RUN,),
-        codes=("too_large", *CLOSED_CODES),
+        codes=("too_large", "feature_unsupported", *CLOSED_CODES),
     ),
     Route("GET", "/v1/members/{member}", erasures.show_erasure, codes=("not_erased",)),
     Route(

@@ -66,7 +66,7 @@ test("reads and writes have the names of the Python client", async () => {
     [screen[0].entries[0].member, screen[1].rank, screen[2].missing, screen[3].code],
     ["bob", 2, ["zoe"], "not_ranked"],
   );
-  await game.define("likes", { rule: "distinct" });
+  await game.define("likes", { rule: "distinct", members: "players" });
   await game.like("likes", "clip/7", "ann/x");
   await game.like("likes", "clip/7", "bob");
   const unliked = await game.unlike("likes", "clip/7", "bob");
@@ -123,12 +123,12 @@ test("imports count once and report rejected rows by input position", async () =
 });
 
 test("a trend board gets no key", async () => {
-  await game.define("hot", { rule: "trend" });
+  await game.define("hot", { rule: "trend", members: "players" });
   assert.equal((await game.add("hot", "clip")).member, "clip");
 });
 
 test("a board that turns into a trend gets no key any more", async () => {
-  const trend = { rule: "trend", windows: [{ name: "all" }] };
+  const trend = { rule: "trend", members: "players", windows: [{ name: "all" }] };
   for (const board of ["turns", "turned"]) {
     await game.define(board, { rule: "sum" });
     await game.add(board, "clip");
@@ -145,7 +145,7 @@ test("a like waits only for its own actor, in any worker", async () => {
   const [slowSender, ...outboxes] = [0, 1, 2].map(() => new FileOutbox(join(folder, "outbox")));
   assert.ok(await slowSender.claimSending());
   const [one, two] = outboxes.map((outbox) => new Client(eu, { ...patient, outbox }));
-  await one.define("orderly", { rule: "distinct" });
+  await one.define("orderly", { rule: "distinct", members: "players" });
   await one.sendLater({ board: "orderly", member: "clip", actor: "ann" });
   assert.ok((await two.unlike("orderly", "clip", "ann")).queued);
   assert.ok((await two.like("orderly", "clip", "bob")).position);
@@ -161,7 +161,7 @@ test("a like waits only for its own actor, in any worker", async () => {
 
 test("one member's rate limit delays nobody else, with any outbox", async () => {
   await game.create("flooded", { rule: "sum", rate: { per_member: 1, per_s: 3600 } });
-  await game.create("hearts", { rule: "distinct" });
+  await game.create("hearts", { rule: "distinct", members: "players" });
   await game.add("flooded", "eve");
   for (const outbox of [new MemoryOutbox(), Object.assign(new MemoryOutbox(), { numbersLike: undefined })]) {
     const client = new Client(eu, { outbox, timeoutMs: 3_000 });
@@ -179,13 +179,12 @@ test("one member's rate limit delays nobody else, with any outbox", async () => 
   assert.equal(await outbox.size(), 0);
 });
 
-test("create keeps what define removes", async (t) => {
-  const [example, warn] = [{ rule: "sum", windows: ["day"] }, t.mock.method(console, "warn", () => {})];
+test("create keeps what define cannot remove", async () => {
+  const example = { rule: "sum", windows: ["day"] };
   assert.ok((await game.create("prizes", example)).created);
   const { definition } = await game.update("prizes", { review: "manual" });
   assert.deepEqual((await game.create("prizes", example)).definition, definition);
-  assert.deepEqual((await game.define("prizes", example)).removed, ["review"]);
-  assert.ok(warn.mock.calls.some((call) => /removed review/.test(call.arguments[0])));
+  await assert.rejects(game.define("prizes", example), { code: "board_conflict" });
 });
 
 test("an unlike waits for a like that is refused for now", async () => {

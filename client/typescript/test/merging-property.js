@@ -12,7 +12,7 @@ const DEFINITIONS = {
   sum: { rule: "sum" },
   best: { rule: "best" },
   limited: { rule: "sum", rate: { per_member: 1, per_s: 3_600 } },
-  trend: { rule: "trend", half_life: "1d" },
+  trend: { rule: "trend", members: "players", half_life: "1d" },
 };
 const RANKED = "open-ranked"; // the rounds do not change it
 const admin = new Client(agent, { token: "admin", timeoutMs: 60_000, afterMs: 30_000, merge: false });

@@ -95,7 +95,7 @@ test("groups and divisions", async () => {
 });
 
 test("likes and results", async () => {
-  await game.create("likes", { rule: "distinct" });
+  await game.create("likes", { rule: "distinct", members: "players" });
   const liked = await game.like("likes", "clip", "ann", { at: now - 1 });
   assert.deepEqual(await all(game.likes("likes", "clip", { after: liked })), ["ann"]);
   const unliked = await game.unlike("likes", "clip", "ann");

@@ -28,8 +28,8 @@ async def ring():
         async with AsyncClient(running["eu"].url, **PATIENT) as game:
             await game.define("xp", rule="sum", add={"min": 0, "max": 99})
             for board, rule in (("coins", "sum"), ("hot", "trend"), ("viral", "trend")):
-                await game.define(board, rule=rule)
-            await game.define("likes", rule="distinct")
+                await game.define(board, rule=rule, members="players")
+            await game.define("likes", rule="distinct", members="players")
         await settled(running)
         yield running
 
