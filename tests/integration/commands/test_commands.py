@@ -31,7 +31,7 @@ async def test_windows_and_keys_on_the_command_line() -> None:
         both = ("--rule", "sum", "--window", "day", "--window", "all")
         assert "Losses" not in await says("board", "define", "w", *both)
         await says("add", "w", "ann", "1")
-        shown = await says("board", "define", "w", "--rule", "sum", "--dry-run")
+        shown = await says("board", "update", "w", "--remove-window", "day", "--dry-run")
         assert " (1 member): the scores are deleted permanently" in shown
         assert "\n  window day: removed" in shown
         wider = ("--window", "day,keep=9d", "--window", "all", "--window", "month")

@@ -65,7 +65,7 @@ async def test_name_of_a_certified_season_cannot_be_used_again(finals):
     await finals.play("a", "seasons", {"ann": 9})
     await finals.next_day()
     first = standings(await finals.final("a", "seasons", "season:cup"))
-    await finals.define("seasons", rule="sum", windows=[{"name": "all"}])
+    await finals.update("seasons", windows=[{"name": "all"}])
 
     again = with_season("season:cup") | {"ties": "member"}
     status, problem = await finals.ask("a", "PUT", "/v1/boards/seasons", again)
@@ -89,7 +89,7 @@ async def test_season_that_is_added_again_during_a_partition_has_two_lists(final
         await finals.next_day()
         first = standings(await override(finals, "a", "twice", "season:cup", "c"))
         for body in ({"rule": "sum", "windows": [{"name": "all"}]}, with_season()):
-            await finals.send("c", "PUT", "/v1/boards/twice", body)
+            await finals.send("c", "PATCH", "/v1/boards/twice", body)
     await settled(finals.ring)
     await finals.set_clock(at(days=finals.days, hours=2))
     second = {f"m{number}": number + 1 for number in range(1_001)}  # more than one chunk

@@ -62,12 +62,15 @@ async def test_changes_count_the_tiers_that_they_drop(cli, game):
     everyone = {"bronze": 1, "silver": 1, "gold": 2}
     define, reset = ("board", "define", "drop", *DEFINITION), ("board", "reset", "drop")
     assert dropped(await cli.answers(*define, BRONZE, SILVER, GOLD, "--ties=shared")) == {}
-    assert dropped(await cli.answers(*define, "--dry-run")) == everyone
+    assert "board_conflict" in await cli.fails(*define)
+    update = ("board", "update", "drop")
+    without_gold = (*update, "--group=league", BRONZE, SILVER)
+    assert dropped(await cli.answers(*update, "--remove-tiers=league", "--dry-run")) == everyone
     assert dropped(await cli.answers(*reset, "--dry-run")) == everyone
     assert "the tiers of 4 members" in await cli.says(*reset, "--dry-run")
-    assert "the tiers of 2 members" in await cli.says(*define, BRONZE, SILVER, "--dry-run")
+    assert "the tiers of 2 members" in await cli.says(*without_gold, "--dry-run")
     assert (await game.tier("drop", "league", ANN)).tier == "gold"
-    assert "2 members are lost (gold 2)" in await cli.says(*define, BRONZE, SILVER)
+    assert "2 members are lost (gold 2)" in await cli.says(*without_gold)
     assert dropped(await cli.answers(*reset, "--dry-run")) == {"bronze": 1, "silver": 1}
 
 
@@ -137,7 +140,8 @@ async def test_unresponsive_shard_is_unknown():
         await finals.send("eu", "PUT", f"{path}/{CY}", {"tier": "gold"})
         os.kill(second_shard := process_at(agent.port + 1), signal.SIGSTOP)
         try:
-            line = ("board", "define", "xp", *DEFINITION, "--dry-run", "--url", agent.first_url)
+            update = ("board", "update", "xp", "--remove-tiers=league")
+            line = (*update, "--dry-run", "--url", agent.first_url)
             listing = asyncio.create_task(finals.ask("eu", "GET", path))
             answer, text = await Cli().answers(*line), await Cli().says(*line)
             status, problem = await listing
