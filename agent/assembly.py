@@ -48,7 +48,6 @@ from agent.leagues.loop import Leagues
 from agent.projection.projector import Projector
 from agent.projection.status import Phase
 from agent.ranks.rank_store import RankStore
-from agent.ranks.reads import Ranks
 from agent.ranks.sorted_sets import OwnShard
 from agent.region.known_regions import share_regions
 from agent.region.merged_ranks import region_ranks
@@ -183,7 +182,11 @@ def assemble(
     bridges = Bridges(peers, client, limits, partial(_is_projected, projector, 0))
     ranges, cell_scrubber, auditor = _build_repair(stack, peers, client, rank_store, projector)
     gossip = Gossip(peers, client, limits, SystemRandom(), ranges.own_record)
-    shards, ranks = _build_ranks(stack, peers, rank_store, projector, local_shards)
+    shards = Shards(config, secrets.current, local_shards)
+    stack.push_async_callback(shards.close)
+    standings = Standings(async_store, shards, board_now_ms)
+    own_shard = OwnShard(async_store, projector)
+    ranks = region_ranks(shards, config, rank_store, own_shard, projector, standings.of)
     calls, lists, changes = FinalCalls(peers, client), store.lists, FinalChanges()
     free_min_bytes, disk_users = config.agent.disk_free_min_bytes, len(shards.local)
     final_reads, long_reads = _open_readers(stack, store), _open_readers(stack, store)
@@ -257,7 +260,7 @@ def assemble(
         queue=queue,
         async_store=async_store,
         ranks=ranks,
-        standings=Standings(async_store, shards),
+        standings=standings,
         projector=projector,
         now_ms=ring_clock.now_ms,
         exchange_server=exchange_server,
@@ -367,20 +370,6 @@ def _build_projector(peers: Peers, rank_store: RankStore, clock: ManualClock | N
     peers.take_turn = projector.wait_for_turn
     peers.turn_taken = projector.recheck
     return projector
-
-
-def _build_ranks(
-    stack: AsyncExitStack,
-    peers: Peers,
-    rank_store: RankStore,
-    projector: Projector,
-    local_shards: Sequence[int] = (),
-) -> tuple[Shards, Ranks]:
-    """The region's shards, and the rank reads over all of them."""
-    shards = Shards(peers.config, peers.secrets.current, local_shards)
-    stack.push_async_callback(shards.close)
-    own = OwnShard(peers.async_store, projector)
-    return shards, region_ranks(shards, peers.config, rank_store, own, projector)
 
 
 def _build_repair(

@@ -108,6 +108,8 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     grouping keeps its group, and null leaves it. An entry with only `groups` gives no score.
 
     With `skip_closed`, an entry that no window of its board accepts is skipped instead of rejected.
+    With `undated`, `at` is only the time of this attempt: if the board still retains `key`, the
+    entry is a retry, whatever time the first one had.
     """
 
     member: Name
@@ -120,6 +122,7 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     data: Data = None
     groups: EntryGroups | None = None
     skip_closed: bool | None = None
+    undated: bool | None = None
 
 
 class BoardEntry(Entry, forbid_unknown_fields=True, omit_defaults=True, kw_only=True, gc=False):

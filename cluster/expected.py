@@ -7,8 +7,10 @@ scores are worked out from the documented formula. It is a model: everything is 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import Any, NamedTuple
 
 from cluster.expected_windows import ALL, EPOCH_MS, EVER, STEP_MS, Window, WindowSpec, windows_at
@@ -16,6 +18,8 @@ from cluster.expected_windows import ALL, EPOCH_MS, EVER, STEP_MS, Window, Windo
 # The budget for ties, as documented: 53 exact bits, the finest tick with which the window fits.
 EXACT_BITS = 53
 TICKS_MS = (1, 1_000, 60_000)
+# The most members with one score and tick that are ordered by their exact times:
+LIVE, IN_REDIS, FINAL = 32, 0, math.inf
 TIMED = ("first", "last")
 ACTED = ("distinct", "unique")  # rules that count who does something to a member
 
@@ -208,11 +212,14 @@ class Expectation:
         """The windows of a board that hold anything, in order of their ids."""
         return sorted(self._tallies.get(board, {}))
 
-    def places(self, board: str, window: Window = ALL) -> list[Place]:
-        """A whole window, best first, in the one order that every region must show.
+    def places(self, board: str, window: Window = ALL, tie_max: float = LIVE) -> list[Place]:
+        """A whole window, best first, in the one order that every region must show; see `ranked`.
 
         Not of a `unique` board, whose scores are estimates: `actors` has the truth.
         """
+        return ranked(self.boards[board], self._rows(board, window), window, tie_max)
+
+    def _rows(self, board: str, window: Window) -> list[tuple[str, int, int]]:
         tally = self._tallies.get(board, {}).get(window, _Tally())
         rows = [
             (member, total.score, total.seen_ms if total.rose_ms is None else total.rose_ms)
@@ -220,22 +227,18 @@ class Expectation:
         ]
         rows += [(member, *kept) for member, kept in tally.kept.items()]
         rows += [(member, len(actors), 0) for member, actors in tally.actors.items()]
-        return ranked(self.boards[board], rows, window)
+        return rows
 
     def group_places(
         self, board: str, grouping: str, window: Window = ALL
     ) -> dict[str, list[Place]]:
         """By group, its members in the window's order, ranked among themselves."""
         latest = self._tallies.get(board, {}).get(window, _Tally()).groups.get(grouping, {})
-        groups: dict[str, list[Place]] = {}
-        ranks: dict[tuple[str, int], int] = {}  # a shared rank stays shared within a group
-        for place in self.places(board, window):
-            if place.member in latest:
-                _, group = latest[place.member]
-                places = groups.setdefault(group, [])
-                rank = ranks.setdefault((group, place.rank), len(places) + 1)
-                places.append(place._replace(rank=rank))
-        return groups
+        groups: dict[str, list[tuple[str, int, int]]] = {}
+        for row in self._rows(board, window):
+            if row[0] in latest:
+                groups.setdefault(latest[row[0]][1], []).append(row)
+        return {group: ranked(self.boards[board], rows, window) for group, rows in groups.items()}
 
     def actors(self, board: str, window: Window = ALL) -> dict[str, set[str]]:
         """By member, the actors that are there, on a `distinct` or `unique` board."""
@@ -276,26 +279,35 @@ def _beats(spec: BoardSpec, now: tuple[int, int], before: tuple[int, int]) -> bo
 
 
 def ranked(
-    spec: BoardSpec, rows: Iterable[tuple[str, int, int]], window: Window = ALL
+    spec: BoardSpec,
+    rows: Iterable[tuple[str, int, int]],
+    window: Window = ALL,
+    tie_max: float = LIVE,
 ) -> list[Place]:
     """Rank (member, score, reached_ms) of a window as documented.
 
-    Equal scores go by the tick of the time (`first`, `last`), then by the bytes of the member as
-    Redis orders them: on high boards the greater first, on low boards the lesser. With `shared`,
-    equal scores have equal ranks and the next rank leaves a gap.
+    Equal scores go by the tick of the time (`first`, `last`), by the exact time if at most
+    `tie_max` members share that tick, and then by the bytes of the member as Redis orders them: on
+    high boards the greater first, on low boards the lesser. With `shared`, equal scores have equal
+    ranks and the next rank leaves a gap.
     """
     timed = spec.ties in TIMED
     earlier = 1 if spec.ties == "first" else -1
     keyed = []
     for member, score, reached_ms in rows:
         tick = spec.tick_of(reached_ms, window) if timed else None
-        keyed.append((score, earlier * (tick or 0), member.encode(), member, tick))
+        keyed.append((score, earlier * (tick or 0), member.encode(), member, tick, reached_ms))
     if spec.low:
         keyed.sort(key=lambda row: row[:3])
     else:
         keyed.sort(key=lambda row: (row[0], -row[1], row[2]), reverse=True)
+    if spec.tick_ms(window) > 1:
+        ties = [[*tie] for _, tie in groupby(keyed, lambda row: row[:2])]
+        keyed = []
+        for tie in ties:
+            keyed += sorted(tie, key=lambda row: earlier * row[5]) if len(tie) <= tie_max else tie
     places: list[Place] = []
-    for index, (score, _, _, member, tick) in enumerate(keyed):
+    for index, (score, _, _, member, tick, _) in enumerate(keyed):
         shared = spec.ties == "shared" and places and places[-1].score == score
         places.append(Place(places[-1].rank if shared else index + 1, member, score, tick))
     return places

@@ -8,7 +8,6 @@ from agent.api.live_channels import Live
 from agent.api.page_cache import TopPages
 from agent.api.player_reads import PlayerReads
 from agent.limits import BODIES_BYTES_MAX, EXPORTS_MAX, PEER_BODIES_BYTES_MAX
-from agent.ranks.staleness import Staleness
 from agent.service.services import RankServices
 
 
@@ -25,7 +24,7 @@ class Frontend:
         self.auth = Auth(services.tokens, secrets, config.agent.region, config.ring.name)
         self.top = TopPages(services.overload)
         sets = services.ranks.sets
-        self.staleness = Staleness(sets, config.projection)
+        self.staleness = services.ranks.staleness
         self.live = Live(services.overload, sets.watermarks, services.shards.count, self.staleness)
         self.player_reads = PlayerReads(config.api.player_reads_per_s)
         self.bodies = Shares("buffered request bytes", BODIES_BYTES_MAX)

@@ -80,10 +80,12 @@ RANK_EXACT = Query(
 RANK = Query(
     "rank",
     "boolean",
-    "Include the new ranks of up to 100 members. Ranks are omitted if they are not available"
-    " within `api.rank_wait_s` (default 0.5 s).",
+    "Include the new ranks of up to 100 members. Ranks are omitted if they are stale, or not"
+    " available within `api.rank_wait_s` (default 0.5 s).",
     False,
 )
+RANK_WAIT = Query("rank_wait_ms", "integer", "With `rank=true`, wait at most this long for ranks.")
+WITH_RANK = (RANK, RANK_WINDOW, RANK_EXACT, RANK_WAIT)
 TARGET = Query("window", "string", "Name or ID of the window that receives the scores.", "all")
 REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and corrections.", False)
 REPLACE_UNDONE = Query(

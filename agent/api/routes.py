@@ -62,10 +62,7 @@ from agent.api.queries import (
     PREVIOUS,
     PROFILE_CODES,
     PROFILES,
-    RANK,
     RANK_CODES,
-    RANK_EXACT,
-    RANK_WINDOW,
     READY_FOR,
     REASON,
     REBUILD_ID,
@@ -86,6 +83,7 @@ from agent.api.queries import (
     TOP,
     VERSION,
     WINDOW,
+    WITH_RANK,
     WRITE_CODES,
 )
 from agent.api.reads import cached_page, read_batch
@@ -218,7 +216,7 @@ _ENTRIES = (
         bodies=(Entry, EntryBatch),
         body_bytes_max=BATCH_BYTES_MAX,
         adapter=entry_or_batch,
-        query=(RANK, RANK_WINDOW, RANK_EXACT, ACK, PARTIAL),
+        query=(*WITH_RANK, ACK, PARTIAL),
         codes=(*WRITE_CODES, "unknown_window"),
         headers=KEY_HEADERS,
     ),
@@ -230,8 +228,8 @@ _ENTRIES = (
         bodies=(BoardEntryBatch,),
         body_bytes_max=BATCH_BYTES_MAX,
         adapter=board_batch,
-        query=(ACK, PARTIAL),
-        codes=WRITE_CODES,
+        query=(*WITH_RANK, ACK, PARTIAL),
+        codes=(*WRITE_CODES, "unknown_window"),
     ),
 )
 
@@ -537,15 +535,15 @@ _ACTORS = (
         "PUT",
         "/v1/boards/{board}/actors/{member}/{actor}",
         actors.put_actor,
-        query=(AT, ACK, AFTER_CHANGE),
-        codes=ACTOR_CODES,
+        query=(AT, ACK, AFTER_CHANGE, *WITH_RANK),
+        codes=(*ACTOR_CODES, "unknown_window"),
     ),
     Route(
         "DELETE",
         "/v1/boards/{board}/actors/{member}/{actor}",
         actors.delete_actor,
-        query=(AT, ACK, AFTER_CHANGE),
-        codes=ACTOR_CODES,
+        query=(AT, ACK, AFTER_CHANGE, *WITH_RANK),
+        codes=(*ACTOR_CODES, "unknown_window"),
     ),
     Route(
         "GET",

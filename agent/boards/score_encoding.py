@@ -24,11 +24,13 @@ from agent.boards.score_format import EXACT_BITS
 from agent.boards.windows.series import Window
 from agent.boards.windows.spec import buckets_of, series_of
 from agent.errors import OutOfRange
+from agent.limits import TIME_MS_MAX, TIME_MS_MIN
 
 HEADROOM_BITS_MAX = 10  # keeps composites within a signed 64-bit integer
 FRACTION_BITS = HEADROOM_BITS_MAX
 WEIGHTS_SUFFIX = "@weights"
 TICKS_MS = (1, 1_000, 60_000)
+EXACT_TIME_BITS = (TIME_MS_MAX - TIME_MS_MIN).bit_length()
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +62,21 @@ class ScoreEncoding:
     def is_fractional(self) -> bool:
         """Whether the bits below the score are a fraction instead of a time."""
         return self.b > 0 and self.ties not in TIMED_TIES
+
+    @property
+    def is_coarse(self) -> bool:
+        """Whether equal composites can have different times, which should decide their order."""
+        return self.tick_ms > 1
+
+    def exact(self) -> ScoreEncoding:
+        """An encoding whose `composite(0, reached_ms)` orders equal scores by the millisecond."""
+        if not self.is_coarse:
+            return self
+        return ScoreEncoding(self.ties, self.low, EXACT_TIME_BITS, TIME_MS_MIN, 1)
+
+    def tie_key(self, reached_ms: int) -> int:
+        """Orders the exact times of equal composites in the same direction as composites."""
+        return reached_ms if self._rises_with_time else -reached_ms
 
     def composite(self, score: int, reached_ms: int) -> int:
         """The sort key: within +-(2**53 - 1) unless it uses headroom. What is outside clamps."""

@@ -25,9 +25,12 @@ import msgspec
 from agent.crdt.cell import Value
 from agent.crdt.space import Space, encode_space
 from agent.errors import Malformed
-from agent.limits import COUNTER_SLOT_MAX, SCORE_MAX
+from agent.limits import COUNTER_SLOT_MAX, KEY_RETENTION_MS_MAX, SCORE_MAX
 
 CONTENT_BYTES = 8
+_UNDATED_HEAD = bytes(
+    [0x93, 0xC4, CONTENT_BYTES + 4]
+)  # MessagePack: three fields, of which `content`
 
 
 class Effect(NamedTuple):
@@ -49,7 +52,8 @@ class IdempotencyRecord(NamedTuple):
 
     hlc: the hybrid time of counting. In each space, the record with the least (hlc, inc) wins.
     at_ms: the time of the event.
-    content: a digest of the entry's amount and time.
+    content: a digest of the entry's amount and time. If the entry was `undated`, four more bytes
+        hold the board's `key_retention` in ms: see `undated_span_ms`.
     generation: the board's generation when the entry was counted.
     """
 
@@ -85,6 +89,22 @@ def content_of(amount: int, at_ms: int) -> bytes:
     hashed = _new_hash()
     hashed.update(_encode((amount, at_ms)))
     return hashed.digest()
+
+
+def undated(content: bytes, retention_ms: int) -> bytes:
+    """The `content` of an entry whose retries may have any time within `retention_ms`."""
+    return content + retention_ms.to_bytes(4)
+
+
+def undated_span_ms(body: bytes) -> int:
+    """How far apart the times of duplicates of a record may be; 0 if its entry had its own time.
+
+    It is stored in the record, so that all agents find the same duplicates under any definition.
+    """
+    if not body.startswith(_UNDATED_HEAD):
+        return 0
+    start = len(_UNDATED_HEAD) + CONTENT_BYTES
+    return min(int.from_bytes(body[start : start + 4]), KEY_RETENTION_MS_MAX)
 
 
 def pack(record: tuple[int, int, bytes, int, Sequence[EffectParts]]) -> Value:

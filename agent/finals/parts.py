@@ -16,7 +16,7 @@ import msgpack
 from agent.boards.catalog import BoardWindow
 from agent.boards.finals.protocol import Final, order_of
 from agent.boards.windows.retention_marks import series_window_of
-from agent.replica.features import ONE_LIST
+from agent.replica.features import EXACT_TIES, ONE_LIST
 from agent.replica.final_marks import is_seated
 from agent.replica.membership import Ring
 from agent.replica.state import State
@@ -54,8 +54,13 @@ def basis_of(board_window: BoardWindow | None) -> bytes:
     if board_window is None:
         return b""
     groupings = sorted(grouping.slot for grouping in board_window.definition.groups or ())
-    basis: bytes = msgpack.packb([order_of(board_window.encoding), groupings])
+    basis: bytes = msgpack.packb([order_of(board_window.encoding.exact()), groupings])
     return basis
+
+
+def has_exact_ties(ring: Ring) -> bool:
+    """Whether new lists compare milliseconds. All agents must agree, or their hashes differ."""
+    return not ring.agents_lacking(EXACT_TIES)
 
 
 def part_of(

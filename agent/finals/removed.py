@@ -68,7 +68,7 @@ def changes_prizes(
         expired: the members whom an expired ban keeps out.
         only: the members whose live scores count, if not all. The others keep their listed ones.
     """
-    base, composite = draft.base, draft.board_window.encoding.composite
+    base, composite = draft.base, draft.board_window.encoding.exact().composite
     assert base is not None
     if has_removed_winner(base, lambda member: draft.hides(member) or member in expired, pace):
         return True

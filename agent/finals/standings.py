@@ -125,7 +125,7 @@ class Ordered:
     def _fill(
         self, snapshot: Snapshot, board_window: BoardWindow, state: State, pace: Paced
     ) -> Summed:
-        composite, total = board_window.encoding.composite, 0
+        composite, total = board_window.encoding.exact().composite, 0
 
         def rows() -> Iterator[Ranked]:
             nonlocal total

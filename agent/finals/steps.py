@@ -38,7 +38,7 @@ from agent.boards.finals.rows import SUM_MODULUS
 from agent.boards.windows.retention_marks import series_window_of
 from agent.crdt.slot import Kind
 from agent.finals.deadline import deadline_ms, elected, vote_to_join
-from agent.finals.parts import WindowShare, all_agents, are_settled, total_of
+from agent.finals.parts import WindowShare, all_agents, are_settled, has_exact_ties, total_of
 from agent.limits import BODY_BYTES_MAX
 from agent.replica.final_marks import SetFinalMark, is_seated
 from agent.replica.state import State
@@ -533,4 +533,5 @@ def digest_now(
         is_sharded=state.shard is not None,
         base=base and (base.hash, final.current_rules),
         review=final.review_of_next(board_window),
+        has_exact_ties=has_exact_ties(state.ring),
     )

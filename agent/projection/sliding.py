@@ -14,10 +14,12 @@ from dataclasses import dataclass, field
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Slots, Standing
+from agent.crdt.fingerprint import is_value
 from agent.projection.expected import Members, intact_after, scored
 from agent.store.snapshot import SqliteSnapshot
 
 PAGE_CELLS_MIN = 50  # per read of one bucket
+MEMBER_CELLS_MAX = 2_000  # per request; an item can have millions of likes
 
 
 class SlidingScan:
@@ -54,6 +56,24 @@ class SlidingScan:
             cells += sum(map(len, parts))
             standings.append((member, rule.standing_of(rule.pooled(parts))))
         return standings
+
+
+def pooled_standings(
+    snapshot: SqliteSnapshot,
+    board_window: BoardWindow,
+    members: Sequence[bytes],
+    spaces: Sequence[bytes],
+) -> list[Standing | None]:
+    """Some members' standings for a request; None also if one has too many cells to read now."""
+    rule, standings = board_window.board.scoring, list[Standing | None]()
+    for member in members:
+        buckets, room = list[Slots](), MEMBER_CELLS_MAX
+        for space in spaces:
+            rows = snapshot.rows_of_member(space, member, room) if room else []
+            buckets.append([(row.slot, row.value) for row in rows if is_value(row.value)])
+            room -= len(rows)
+        standings.append(rule.standing_of(rule.pooled(buckets)) if room else None)
+    return standings
 
 
 @dataclass(slots=True)

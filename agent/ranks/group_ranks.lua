@@ -2,7 +2,7 @@
 --
 -- sets     the shards' sets, each with its `meta` key and the `index` and `states` keys
 -- Returns  the step's parts, or {false} if an index cannot be used
-local function group_step(step, sets, low, shared)
+local function group_step(step, sets, low, shared, is_coarse)
   local call = redis.call
   local kind, home, member, above, below = step.kind, step.home, step.subject, step.above, step.below
   local layout, position, name = unpack(step.group)
@@ -64,7 +64,7 @@ local function group_step(step, sets, low, shared)
     skipped = home
   end
 
-  local slices, ahead, total, vacant = {}, 0, 0, 0
+  local slices, ahead, tied, total, vacant = {}, 0, 0, 0, 0
   for _, set in ipairs(sets) do
     local id = set ~= skipped and (set == home and home_id or id_of(set, name))
     if id then
@@ -80,6 +80,9 @@ local function group_step(step, sets, low, shared)
       total, vacant = total + size, vacant + vacant_seats(set, name, id, size)
       if kind == 'rank' then
         ahead = ahead + count_before(key, not shared and member or nil)
+        if is_coarse then
+          tied = tied + call('ZLEXCOUNT', set.index, '[' .. id .. key, '(' .. id .. key .. '\255')
+        end
       else
         local first, last, better, rows = above, above + below - 1, 0, {}
         if kind == 'around' then -- as slice_around in ranks.lua
@@ -99,5 +102,5 @@ local function group_step(step, sets, low, shared)
       end
     end
   end
-  return {{home_id and key or false, ahead, slices, name, total, vacant}}
+  return {{home_id and key or false, ahead, slices, tied, name, total, vacant}}
 end

@@ -11,7 +11,8 @@
 local call, tonumber, unpack, unpack_struct = redis.call, tonumber, unpack, struct.unpack
 local options, stamps, steps = cmsgpack.unpack(ARGV[1])
 local is_split = ARGV[2]
-local declared_b, low, ties, has_details, has_profiles, is_grouped, has_weights = unpack(options)
+local declared_b, low, ties, has_details, has_profiles, is_grouped, has_weights, is_coarse =
+  unpack(options)
 local WATERMARK, SET, META, DETAILS, PROFILES = 1, 2, 3, 4, has_details and 5 or 4 -- a shard's keys
 local shard_count = #stamps / 5 -- shard, batch, lease, b, size
 local stride = #KEYS / shard_count
@@ -76,12 +77,14 @@ local function precedes(a, b)
   return #a ~= #b and (#a < #b) == low
 end
 
--- The number of rows before one that need not be in this set. A small tie is read at once.
+-- The number of rows before one that need not be in this set, and the number with its composite.
+-- A small tie is read at once.
 local function count_before(set, composite, member)
   local better = count_better(set, composite)
   local tied = call('ZRANGE', set.key, composite, composite, 'BYSCORE', 'LIMIT', '0', '16')
   local is_whole = #tied < 16
   local from, to = 0, is_whole and #tied or call('ZCOUNT', set.key, composite, composite)
+  local tie_size = to
   while from < to do
     local middle = (from + to - (from + to) % 2) / 2
     local index = not is_whole and string.format('%d', better + middle)
@@ -92,7 +95,7 @@ local function count_before(set, composite, member)
       to = middle
     end
   end
-  return better + from
+  return better + from, tie_size
 end
 
 -- Mirrors ScoreEncoding.recode: shards widen their sets independently.
@@ -218,29 +221,32 @@ local function anchored(step)
     b = home.b
     score, tie = math.floor(stored / 2 ^ b), stored % 2 ^ b
   end
-  local slices, ahead = {}, 0
+  local slices, ahead, tied = {}, 0, 0
   local composite, composite_b = stored, stored and b
   local has_slices = kind == 'around' or kind == 'local_around'
+  local counts_tie = is_coarse and kind == 'rank'
   for _, set in ipairs((kind == 'local_rank' or kind == 'local_around') and {home} or sets) do
     if stored or set ~= home then
       if set.b ~= composite_b then
         composite, composite_b = string.format('%.17g', recode(score, tie, b, set.b)), set.b
       end
-      local count
+      local count, tie_size
       if kind == 'better' or (shared and not has_slices) then
         count = count_better(set, composite)
       elseif set == home then
         count = call(RANK, set.key, member)
+        tie_size = counts_tie and call('ZCOUNT', set.key, composite, composite)
       else
-        count = count_before(set, composite, member)
+        count, tie_size = count_before(set, composite, member)
       end
+      tied = tied + (counts_tie and tie_size or 0)
       if has_slices then
         slices[#slices + 1] = slice_around(set, count, above, below)
       end
       ahead = ahead + count
     end
   end
-  return {stored, ahead, slices}
+  return {stored, ahead, slices, tied}
 end
 
 -- A number that never rises as a row gets worse, and is comparable between shards. It may be rounded.
@@ -353,7 +359,7 @@ for i, fields in ipairs(steps) do
       parts[k] = count_better(home, string.format('%.17g', recode(cut[1], cut[2], declared_b, home.b)))
     end
   elseif is_grouped then
-    parts = group_step(step, sets, low, shared)
+    parts = group_step(step, sets, low, shared, is_coarse)
     part = kind ~= 'groups' and parts[1]
   elseif kind == 'range' then
     part = sets[1] and {false, 0, {}}
@@ -363,6 +369,9 @@ for i, fields in ipairs(steps) do
     parts[1] = part
   else
     part = anchored(step)
+    if is_coarse and kind == 'around' and part and part[OWN_KEY] then
+      part[TIED] = call('ZCOUNT', home.key, part[OWN_KEY], part[OWN_KEY])
+    end
     parts[1] = part
   end
   if part and (has_details or has_profiles) then

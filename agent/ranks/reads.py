@@ -24,7 +24,9 @@ from agent.ranks.places import IN_BATCH
 from agent.ranks.replica_health import ReplicaHealth
 from agent.ranks.shard_set import rebuilding
 from agent.ranks.sorted_sets import OwnShard, SortedSets, Source, Watermarks
+from agent.ranks.staleness import Staleness
 from agent.ranks.steps import NoIndex, Reading, Selection, Step
+from agent.ranks.ties import LookUp, TieBreaker, with_margin
 from agent.ranks.views import View, shared_ranks, view_of
 from agent.shards import NO_SHARD, shard_of
 
@@ -44,11 +46,15 @@ _Queue: TypeAlias = tuple[Source, bool, bool]
 
 
 class Cursor(NamedTuple):
-    """A row of a window, wherever it is by then, and the direction to read in from there."""
+    """A row of a window, wherever it is by then, and the direction to read in from there.
+
+    reached_ms: the row's exact time, if that decided its place in a tie.
+    """
 
     composite: int
     member: bytes
     backward: bool
+    reached_ms: int | None = None
 
 
 class Ranks:
@@ -56,6 +62,8 @@ class Ranks:
 
     `group` restricts a read to a group; for a page it must have a name. `profiles` adds the rows'
     profiles to the reading.
+
+    look_up: reads exact times from the databases, to break ties.
     """
 
     def __init__(
@@ -64,9 +72,12 @@ class Ranks:
         client: RankClient,
         own: OwnShard | None,
         watermarks: Watermarks,
-        replica: RankClient | None = None,
+        replica: RankClient | None,
+        look_up: LookUp,
     ) -> None:
         self.sets = SortedSets(config, client, own, watermarks, replica)
+        self.staleness = Staleness(self.sets, config.projection)
+        self._ties = TieBreaker(look_up)
         self.replicas = ReplicaHealth(replica, self.sets.shards) if replica else None
         self._coalescer: Coalescer[_Queue, Step, View]
         self._coalescer = Coalescer(
@@ -119,7 +130,8 @@ class Ranks:
         """At most `limit` members after a row, or before it; best first in both cases."""
         above, below = (limit, 0) if cursor.backward else (0, limit)
         step = Step("around", NO_SHARD, cursor.member, above, below, group=group)
-        return self._run(board_window, step.at(cursor.composite, board_window.encoding), profiles)
+        step = step.at(cursor.composite, board_window.encoding)
+        return self._run(board_window, step, profiles, cursor.reached_ms)
 
     async def member(
         self,
@@ -156,7 +168,7 @@ class Ranks:
         """As `members`, but over several shards the ranks may be estimates."""
         return await self.members(board_window, members, neighbors=neighbors, profiles=profiles)
 
-    def members(
+    async def members(
         self,
         board_window: BoardWindow,
         members: Sequence[str],
@@ -164,10 +176,22 @@ class Ranks:
         *,
         neighbors: int = 0,
         profiles: bool = False,
-    ) -> Awaitable[list[View]]:
+    ) -> list[View]:
         """Several members, each with its `neighbors`. With `group`, it may raise NoIndex."""
         steps = [self._member_step(member, neighbors, group) for member in members]
-        return self._views(self.sets.source(board_window, profiles, group is not None), steps)
+        source = self.sets.source(board_window, profiles, group is not None)
+        if not board_window.encoding.is_coarse:
+            return await self._views(source, steps)
+        views = await self._views(source, [*map(with_margin, steps)])
+        read = partial(self._run_in_redis, board_window, profiles=profiles)
+        ordering = {
+            at: self._ties.ordered(board_window, step, view, read)
+            for at, (step, view) in enumerate(zip(steps, views, strict=True))
+            if neighbors or view.tied > 1
+        }
+        for at, view in zip(ordering, await asyncio.gather(*ordering.values()), strict=True):
+            views[at] = view
+        return views
 
     async def among(
         self, board_window: BoardWindow, members: Sequence[bytes], *, profiles: bool = False
@@ -184,7 +208,10 @@ class Ranks:
         rows.sort(reverse=not board_window.encoding.low)
         is_shared = board_window.encoding.ties == "shared"
         ranks = shared_ranks(rows, 0, {}) if is_shared else range(1, len(rows) + 1)
-        return View(reading, len(rows), 0, rows, ranks)
+        view = View(reading, len(rows), 0, rows, ranks)
+        return (
+            await self._ties.among(board_window, view) if board_window.encoding.is_coarse else view
+        )
 
     async def count_better(self, board_window: BoardWindow, scores: Sequence[int]) -> list[View]:
         """For each score, a view without rows whose `first` counts strictly better scores."""
@@ -218,7 +245,21 @@ class Ranks:
         home = shard_of(name, len(self.sets.shards))
         return Step(kind, home, name, neighbors, neighbors, None, None, group)
 
-    def _run(self, board_window: BoardWindow, step: Step, profiles: bool) -> Awaitable[View]:
+    async def _run(
+        self, board_window: BoardWindow, step: Step, profiles: bool, cursor_ms: int | None = None
+    ) -> View:
+        """Run a step, and order its ties."""
+        if not board_window.encoding.is_coarse:
+            return await self._run_in_redis(board_window, step, profiles)
+        view = await self._run_in_redis(board_window, with_margin(step), profiles)
+        if step.kind == "rank" and view.tied <= 1:
+            return view
+        read = partial(self._run_in_redis, board_window, profiles=profiles)
+        return await self._ties.ordered(board_window, step, view, read, cursor_ms)
+
+    def _run_in_redis(
+        self, board_window: BoardWindow, step: Step, profiles: bool
+    ) -> Awaitable[View]:
         """Run a step together with the concurrent ones of its window."""
         source = self.sets.source(board_window, profiles, step.group is not None)
         queue = source, _rows_of(step) > SMALL_ROWS_MAX, IN_BATCH.get()

@@ -81,7 +81,8 @@ class Source:
             names += [set_key + WEIGHTS_SUFFIX] if has_weights else []
             self._keys.append([*map(str.encode, names)])
         order = board_window.encoding.b, board_window.encoding.low, board_window.encoding.ties
-        self._options = pack((*order, has_details, has_profiles, is_grouped, has_weights))
+        flags = has_details, has_profiles, is_grouped, has_weights, board_window.encoding.is_coarse
+        self._options = pack((*order, *flags))
         self._unstamped = self._prefix(shards, _NO_SETS)
 
     def known(self) -> Mapping[int, ShardSet]:

@@ -95,11 +95,14 @@ class StepResult(msgspec.Struct, gc=False):
 
     own_key: the sort key of the member, if this call looked it up.
     ahead: how many rows outrank the anchor.
+    tied: in a coarse encoding, how many rows have the member's sort key. For `around` it is only
+        a lower bound.
     """
 
     own_key: bytes | Literal[False]
     ahead: int
     slices: Sequence[Slice]
+    tied: int = 0
     group: bytes = b""
     group_size: int = 0
     vacant_seats: int = 0
@@ -130,8 +133,8 @@ class Reading(msgspec.Struct):
         if not all(self.results[index]):
             raise NoIndex
         return [
-            StepResult(own_key, ahead, [*starmap(Slice, slices)], *group)
-            for own_key, ahead, slices, *group in self.results[index]
+            StepResult(own_key, ahead, [*starmap(Slice, slices)], *rest)
+            for own_key, ahead, slices, *rest in self.results[index]
         ]
 
     def composite(self, shard: int, key: bytes) -> int:

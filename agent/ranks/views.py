@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
@@ -31,6 +32,8 @@ class View(msgspec.Struct):
     member_at: the index of the requested member's row; None if it is not ranked.
     exact: false if the ranks are estimates. The rows are then consecutive only within one shard.
     vacant_seats: the members of a division that are not ranked, such as banned ones.
+    tied, is_ordered, tie_times: see ties.py. They are as in `StepResult`,
+        whether all ties among the rows follow their exact times, and those times.
     """
 
     reading: Reading
@@ -42,6 +45,9 @@ class View(msgspec.Struct):
     exact: bool = True
     group: str | None = None
     vacant_seats: int = 0
+    tied: int = 0
+    is_ordered: bool = True
+    tie_times: Mapping[bytes, int] = MappingProxyType({})
 
     @property
     def lsn(self) -> int:
@@ -82,6 +88,7 @@ def view_of(reading: Reading, step: Step, parts: Sequence[StepResult]) -> View:
     slices: list[Slice] = []
     for part in parts:
         ahead += part.ahead
+        view.tied += part.tied
         slices += part.slices
     own = (reading.composite(step.home, key), step.subject, step.home) if key else None
     if step.kind in ("range", "around", "local_around"):
@@ -119,9 +126,13 @@ def _select(view: View, step: Step, slices: Sequence[Slice], own: Row | None) ->
         cursor, low = (step.composite(encoding), step.subject), encoding.low
         anchor = bisect_left(rows, True, key=lambda row: row[:2] == cursor or (row > cursor) == low)
         start = anchor + (anchor < len(rows) and rows[anchor][:2] == cursor)
-        start, end = (
-            (max(0, anchor - step.above), anchor) if step.above else (start, start + step.below)
-        )
+        if step.above and step.below:  # with margins; ties.py removes the cursor's row
+            start, end = max(0, anchor - step.above), start + step.below
+            view.member_at = anchor - start
+        elif step.above:
+            start, end = max(0, anchor - step.above), anchor
+        else:
+            end = start + step.below
     view.first, view.rows = first + start, rows[start:end]
     view.ranks = range(view.first + 1, view.first + 1 + len(view.rows))
     if is_shared and view.rows:

@@ -101,13 +101,14 @@ def reader_services(stack: AsyncExitStack, config: Config) -> ReaderServices:
     stack.push_async_callback(shards.close)
     follower = PolicyFollower(shards, physical_ms, AgentSearch(config, shards).run)
     poller = WatermarkPoller(store.reads)
-    ranks = region_ranks(shards, config, store, None, poller)
+    standings = Standings(None, shards, follower.board_now_ms)
+    ranks = region_ranks(shards, config, store, None, poller, standings.of)
     return ReaderServices(
         config=config,
         secrets=secrets,
         shards=shards,
         ranks=ranks,
-        standings=Standings(None, shards),
+        standings=standings,
         profiles=ProfileLookup(store.reads, None, shards, ranks.sets.owners),
         now_ms=follower.now_ms,
         follower=follower,

@@ -13,6 +13,7 @@ from agent.ranks.estimates import EstimatingRanks
 from agent.ranks.rank_store import RankStore
 from agent.ranks.reads import Ranks
 from agent.ranks.sorted_sets import OwnShard, Watermarks
+from agent.ranks.ties import LookUp
 from agent.region.shard_client import ShardCall, Shards
 
 
@@ -48,9 +49,14 @@ def window_reference(board_window: BoardWindow) -> tuple[str, int, int, str]:
 
 
 def region_ranks(
-    shards: Shards, config: Config, store: RankStore, own: OwnShard | None, watermarks: Watermarks
+    shards: Shards,
+    config: Config,
+    store: RankStore,
+    own: OwnShard | None,
+    watermarks: Watermarks,
+    look_up: LookUp,
 ) -> Ranks:
-    """The rank reads over all shards of a region; see `SortedSets` for the arguments."""
+    """The rank reads over all shards of a region; see `Ranks` for the arguments."""
 
     async def ask_owner(board_window: BoardWindow, shard: int) -> tuple[int, int]:
         size = await SHARD_SIZE.ask(
@@ -58,7 +64,7 @@ def region_ranks(
         )
         return size.total, size.lsn
 
-    parts = config, store.reads, own, watermarks, store.replica
+    parts = config, store.reads, own, watermarks, store.replica, look_up
     ranks = Ranks(*parts) if shards.count == 1 else EstimatingRanks(*parts)
     ranks.sets.ask_owner = ask_owner
     return ranks

@@ -14,6 +14,9 @@ ONE_LIST = "one_list"
 KEPT_COUNTERS = "kept_counters"
 """The agent keeps the counter of a name that is erased under a key with SPARES_COUNTERS."""
 
+EXACT_TIES = "exact_ties"
+"""Final standings compare the times of equal scores to the millisecond."""
+
 OLDEST_PEER = "0.10.0"
 OLDEST_PEER_FEATURE = "undo"
 """The oldest release that can share a ring with this one, and a name that it introduced."""
@@ -28,4 +31,6 @@ _REQUIRED_BY_OLDEST_PEER = (
 )
 # fmt: on
 
-FEATURES = frozenset({KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, *_REQUIRED_BY_OLDEST_PEER})
+FEATURES = frozenset(
+    {EXACT_TIES, KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, *_REQUIRED_BY_OLDEST_PEER}
+)

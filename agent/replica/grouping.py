@@ -23,6 +23,7 @@ from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key, Value
 from agent.entry import Entry, given_time, key_bytes, load_time_ms, name_bytes
 from agent.errors import Malformed, Refused, drop_frames
+from agent.replica.undated_keys import is_undated, original_reads, with_original_times
 from agent.replica.undated_retries import UndatedRetries, recent_key_cells, stores_keys
 from agent.replica.write_batch import WriteBatch
 
@@ -223,6 +224,8 @@ class GroupWriter:
 def entry_reads(board: Board, entries: Sequence[Entry], writer: Writer) -> ReadSet:
     """The data that `count_entries` reads, except for open divisions and new members' tiers."""
     reads = board.scoring.reads(board, entries, writer)
+    if any(map(is_undated, entries)):
+        reads.add(original_reads(board, entries, writer))
     assert board.definition is not None
     if board.definition.groups:
         slots = {grouping.name: grouping.slot for grouping in board.definition.groups}
@@ -247,6 +250,8 @@ def count_entries(
     board: Board, batch: BoardEntries, cells: WriteBatch, writer: Writer, hlc: int
 ) -> Effect:
     """Count entries by the board's rule, and assign their groups; see `Effect.refused`."""
+    if any(map(is_undated, batch.entries)):
+        batch = with_original_times(board, batch, cells, writer)
     if any(map(_groups_of, batch.entries)):
         effect = _count_with_groups(board, batch, cells, writer, hlc)
     else:

@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 
 from agent.boards.possible import is_possible
 from agent.boards.rules.counting import ReadSet
-from agent.boards.windows.record_buckets import duplicate_groups
+from agent.boards.windows.record_buckets import duplicate_groups, undated_groups
 from agent.crdt.cell import Key, MemberKey, Row
+from agent.crdt.idempotency_record import undated_span_ms
 from agent.crdt.result import retraction_slot
 from agent.crdt.slot import COUNTER_KINDS, TALLIED_KINDS, Kind, is_of_key, slot_of_replica
 from agent.crdt.space import BANS_SPACE, is_own
@@ -240,6 +241,8 @@ def _reads_of(rows: Iterable[Row], incs: Iterable[int], counters: ImpliedCounter
         kind, owner = row[2][0], row[:2]
         if kind == _RECORD and is_of_key(row[2]):
             reads.groups.update(duplicate_groups(row))
+            if span_ms := undated_span_ms(row[5]):
+                reads.groups.update(undated_groups(row, span_ms))
             for counter in counters[row]:
                 cells.add(counter[:3])
                 totals.add(counter[:2])

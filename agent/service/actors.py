@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import cast
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import Board
 from agent.boards.rules.distinct import actor_bytes, actor_slot, is_erased, unlike_slot
@@ -24,7 +24,8 @@ from agent.region.waiting import deadline, stored_after
 from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import Context, RankContext, action, run_in
 from agent.service.paging import MemberRead, Page, PageCell, find_cells, read_page
-from agent.service.writes import WriteRequest, refresh_if_rejected, submit_one
+from agent.service.write_ranks import RankedWrite, add_ranks, check_window
+from agent.service.writes import refresh_if_rejected, submit_one
 from agent.store.snapshot import SqliteSnapshot
 
 
@@ -32,7 +33,8 @@ class ActorChange(msgspec.Struct):
     """The result of adding or removing an actor.
 
     `score` is the member's new actor count per window, and `rounded` abbreviates it for display
-    (12K). `late` lists closed windows that contain the event time.
+    (12K). `late` lists closed windows that contain the event time. `rank` and `exact` are as for
+    an entry.
     """
 
     board: str
@@ -45,6 +47,8 @@ class ActorChange(msgspec.Struct):
     position: str
     as_of: AsOf
     max_lag_ms: int | None
+    rank: int | UnsetType = UNSET
+    exact: bool | UnsetType = UNSET
 
 
 class ActorAnswer(WindowAnswer):
@@ -63,7 +67,7 @@ class ActorsAnswer(WindowAnswer):
     next: str | None
 
 
-class ChangeActor(WriteRequest):
+class ChangeActor(RankedWrite):
     """The actor to add or remove. `at` is the event time.
 
     after: the position of the actor's previous change, which this one must follow.
@@ -100,8 +104,12 @@ async def _write(context: RankContext, request: ChangeActor, *, present: bool) -
 
     await refresh_if_rejected(services, check)
     check()
+    if request.window is not None:
+        await check_window(services, request, name)
     entry = Entry(request.member, actor=request.actor, present=present, at=request.at)
     submitted = await submit_one(context, request, name, entry)
+    if request.rank:
+        await add_ranks(services, request, submitted, [name])
     (answer,) = submitted.answers
     assert answer is not None, "without `partial`"
     return ActorChange(
@@ -113,6 +121,8 @@ async def _write(context: RankContext, request: ChangeActor, *, present: bool) -
         rounded={} if answer.rounded is UNSET else answer.rounded,
         late=[] if answer.late is UNSET else answer.late,
         position=submitted.position,
+        rank=answer.rank,
+        exact=answer.exact,
         **submitted.fresh._asdict(),
     )
 

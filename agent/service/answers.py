@@ -96,6 +96,9 @@ class PageAnswer(WindowAnswer):
     change. They are null at the ends of the list.
 
     On the page of a `group`, ranks, `total` and `offset` refer to that group.
+
+    `exact: false` is present if some members with equal scores, reached in the same minute or
+    second, are ordered by name instead of by time. That happens if there are over 32 of them.
     """
 
     offset: int
@@ -103,6 +106,7 @@ class PageAnswer(WindowAnswer):
     entries: list[RankedEntry]
     next: str | None
     previous: str | None
+    exact: bool | UnsetType = UNSET
     group: str | UnsetType = UNSET
     compared: ComparedWindow | UnsetType = UNSET
     origin: Origin | UnsetType = UNSET

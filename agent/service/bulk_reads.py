@@ -36,12 +36,14 @@ SHARED_NEIGHBORS_MAX = 10  # bounds the rows of the ranks that are read together
 class AmongAnswer(WindowAnswer):
     """The requested members, ranked relative to each other.
 
-    `total` counts those that are ranked in the window; `missing` lists the others.
+    `total` counts those that are ranked in the window; `missing` lists the others. `exact: false`
+    is present if the exact times of some tied members are unavailable.
     """
 
     total: int
     entries: list[RankedEntry]
     missing: list[str]
+    exact: bool | UnsetType = UNSET
     compared: ComparedWindow | UnsetType = UNSET
 
 
@@ -328,5 +330,6 @@ async def _among(
         total=len(entries),
         entries=entries,
         missing=[name for name in members if name not in ranked],
+        exact=UNSET if view.is_ordered else False,
         compared=await compare_ranks(services, board_window, compare, entries, among=[*members]),
     )

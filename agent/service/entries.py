@@ -14,14 +14,12 @@ from msgspec import UNSET, UnsetType
 from agent.boards.rules.counting import BoardEntries
 from agent.boards.rules.rejections import errors_of
 from agent.entry import BoardEntry, Entry
-from agent.errors import EntryError, Malformed, Refused
+from agent.errors import EntryError, Refused
 from agent.region.consistency import AsOf
 from agent.region.counting import Counted, EntryAnswer
-from agent.region.rank_region import window_of
 from agent.service.answers import EntryProblem
 from agent.service.dispatch import RankContext, action
-from agent.service.ranks import ranks_of
-from agent.service.services import RankServices
+from agent.service.write_ranks import RankedWrite, add_ranks, check_window
 from agent.service.writes import (
     WriteRequest,
     leave_data,
@@ -46,14 +44,11 @@ class WriteAnswer(msgspec.Struct):
     refused: list[EntryProblem] | UnsetType = UNSET
 
 
-class WriteEntries(WriteRequest):
-    """One entry or a batch. `rank` adds the members' new ranks in `window` to the result."""
+class WriteEntries(RankedWrite):
+    """One entry or a batch."""
 
     board: str
     entries: Entry | list[Entry]
-    rank: bool = False
-    window: str | None = None
-    exact: bool | None = None
 
 
 @action("submit", writes=True)
@@ -64,24 +59,18 @@ async def write_entries(context: RankContext, request: WriteEntries) -> WriteAns
     """
     services, board, entries = context.services, request.board, request.entries
     leave_data((entries,) if isinstance(entries, Entry) else entries, request.data_format)
-    if request.rank:
-        await refresh_if_rejected(services, lambda: services.window(board, request.window))
-        _check_window(services, board, request.window)
-    elif request.window is not None:
-        raise Malformed(
-            "requires rank=true; an entry's time determines which windows it is written to",
-            field="window",
-        )
+    if request.window is not None:
+        await check_window(services, request, board)
     if isinstance(entries, Entry):
         counted = await submit_one(context, request, board, entries)
     else:
         counted = await submit(context, request, BoardEntries(board, entries, range(len(entries))))
     if request.rank:
-        await _add_ranks(services, request, counted)
+        await add_ranks(services, request, counted, [board] * len(counted.answers))
     return _acknowledgement(request, counted)
 
 
-class WriteBoardEntries(WriteRequest):
+class WriteBoardEntries(RankedWrite):
     """A batch whose entries name their boards."""
 
     entries: list[BoardEntry]
@@ -101,6 +90,8 @@ async def write_entries_of_boards(context: RankContext, request: WriteBoardEntri
         indexes.append(index)
     catalog = context.services.state.catalog
     await refresh_if_rejected(context.services, lambda: [*map(catalog.board, by_board)])
+    if request.window is not None:
+        await check_window(context.services, request, *by_board)
     accepted, refused = list[BoardEntries](), list[EntryError]()
     for board, (entries, indexes) in by_board.items():
         try:
@@ -114,27 +105,10 @@ async def write_entries_of_boards(context: RankContext, request: WriteBoardEntri
         else:
             accepted.append(BoardEntries(board, entries, indexes))
     counted = await submit(context, request, *accepted, refused=refused)
+    if request.rank:
+        boards = [entry.board for entry in request.entries]
+        await add_ranks(context.services, request, counted, boards)
     return _acknowledgement(request, counted)
-
-
-def _check_window(services: RankServices, name: str, window: str | None) -> None:
-    """Reject an unknown window before writing. The commit queue rejects unknown boards."""
-    state = services.state
-    board = state.catalog.find(name)
-    if board is not None and board.definition is not None:
-        window_of(services, state, board, window)
-
-
-async def _add_ranks(services: RankServices, request: WriteEntries, counted: Counted) -> None:
-    """Add each member's new rank to the answers, if Redis includes the write in time."""
-    accepted = [answer for answer in counted.answers if answer is not None]
-    members = {answer.member for answer in accepted}
-    ranks = await ranks_of(
-        services, request.board, request.window, members, counted.position, exact=request.exact
-    )
-    for answer in accepted:
-        answer.rank, is_exact = ranks.get(answer.member, (UNSET, True))
-        answer.exact = UNSET if is_exact else False
 
 
 def _acknowledgement(request: WriteRequest, counted: Counted) -> WriteAnswer:

@@ -11,7 +11,7 @@ import base64
 from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from operator import attrgetter
-from typing import Annotated, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Annotated, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -22,7 +22,7 @@ from agent.entry import name_bytes
 from agent.errors import Malformed, MemberErased
 from agent.limits import MEMBER_BYTES_MAX
 from agent.ranks.reads import Cursor
-from agent.ranks.steps import Row
+from agent.ranks.views import View
 from agent.region.consistency import Freshness
 from agent.replica.state import State
 from agent.service.dispatch import FreshRead
@@ -152,22 +152,28 @@ def merge_by_member(
     return [row for row in rows if end is None or row.member <= end], end
 
 
-# The board's generation, the window's id, the direction, and a row of Redis.
-_Fields: TypeAlias = tuple[
-    int,
-    str,
-    bool,
-    Annotated[int, msgspec.Meta(gt=-(2**63), le=2**63 - 1)],
-    Annotated[bytes, msgspec.Meta(min_length=1, max_length=MEMBER_BYTES_MAX)],
-]
+class _Fields(NamedTuple):
+    """A cursor's content. `reached_ms` is written only for a row in a tie."""
+
+    generation: int
+    window: str
+    backward: bool
+    composite: Annotated[int, msgspec.Meta(gt=-(2**63), le=2**63 - 1)]
+    member: Annotated[bytes, msgspec.Meta(min_length=1, max_length=MEMBER_BYTES_MAX)]
+    reached_ms: int | None = None
+
+
 _fields = msgspec.msgpack.Decoder(_Fields)
 _FRACTIONAL = "/fraction"  # after the window's ID; older versions wrote a trend's whole score
 
 
-def cursor_text(board_window: BoardWindow, row: Row, *, backward: bool) -> str:
-    """The cursor that continues after a row, or before it."""
+def cursor_text(board_window: BoardWindow, view: View, *, backward: bool) -> str:
+    """The cursor that continues after a page, or before it."""
+    row = view.rows[0 if backward else -1]
     window = board_window.window.id + (_FRACTIONAL if board_window.encoding.is_fractional else "")
     fields = [board_window.board.generation, window, backward, row[0], row[1]]
+    if row[1] in view.tie_times:
+        fields.append(view.tie_times[row[1]])
     return base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).rstrip(b"=").decode()
 
 
@@ -175,7 +181,7 @@ def parse_cursor(text: str, board_window: BoardWindow) -> Cursor:
     """Parse a cursor of this window; anything else is Malformed."""
     try:
         packed = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-        generation, window, backward, composite, member = _fields.decode(packed)
+        generation, window, backward, composite, member, reached_ms = _fields.decode(packed)
     except ValueError:
         raise Malformed(
             f"cursor: {text[:40]!r} is not a valid cursor",
@@ -192,4 +198,4 @@ def parse_cursor(text: str, board_window: BoardWindow) -> Cursor:
             f"cursor: belongs to window {window[:40]!r}, generation {generation}",
             hint="restart from the first page, without a cursor",
         )
-    return Cursor(composite, member, backward)
+    return Cursor(composite, member, backward, reached_ms)

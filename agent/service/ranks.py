@@ -1,9 +1,8 @@
-"""Actions that read pages and members with their neighbors, and new ranks for writes."""
+"""Actions that read pages and members with their neighbors."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -13,14 +12,13 @@ from agent.boards.catalog import BoardWindow
 from agent.boards.tiers import Move
 from agent.crdt.profile import Profile
 from agent.entry import Score, name_bytes
-from agent.errors import Malformed, NotRanked, Refused
+from agent.errors import Malformed, NotRanked
 from agent.limits import PAGE_DEFAULT
 from agent.ranks.samples import AGE_MAX_MS
 from agent.ranks.views import View
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.rank_region import is_gone
-from agent.region.waiting import read_after
 from agent.service.answers import (
     ComparedWindow,
     PageAnswer,
@@ -36,8 +34,6 @@ from agent.service.rank_change import compare_ranks
 from agent.service.rank_rows import entries_of
 from agent.service.services import RankServices
 
-RANK_ENTRIES_MAX = 100  # of one write: one call reads all
-
 
 class MemberAnswer(WindowAnswer):
     """A member's rank and score.
@@ -46,7 +42,8 @@ class MemberAnswer(WindowAnswer):
     included on request and is null if the member was unranked in the previous window or that window
     has expired.
 
-    `exact` is false if any rank in the response or the underlying scores are estimates. The
+    `exact` is false if any rank in the response or the underlying scores are estimates, or if
+    one is in a tie of over 32 members, which is ordered by name within a minute or second. The
     `neighbors` of an estimated rank are nearby members, which need not be adjacent. On boards that
     count actors or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a
     page's entries, and makes `exact` false.
@@ -176,14 +173,15 @@ async def _page(
     fresh = services.freshness.shown(view.as_of)
     following = preceding = None
     if entries and view.first + len(entries) < view.total:
-        following = cursor_text(board_window, view.rows[-1], backward=False)
+        following = cursor_text(board_window, view, backward=False)
     if entries and view.first:
-        preceding = cursor_text(board_window, view.rows[0], backward=True)
+        preceding = cursor_text(board_window, view, backward=True)
     return PageAnswer(
         **window_fields(board_window, fresh),
         offset=view.first,
         total=view.total,
         entries=entries,
+        exact=UNSET if view.is_ordered else False,
         next=following,
         previous=preceding,
         group=view.group or UNSET,
@@ -333,6 +331,7 @@ def _answer(
     assert view.member_at is not None
     add_bands(board_window, view, rows)
     own = rows.pop(view.member_at)
+    is_exact = view.exact and view.is_ordered and not board_window.board.scoring.estimated
     return MemberAnswer(
         board=board_window.board.name,
         window=board_window.window.id,
@@ -340,7 +339,7 @@ def _answer(
         max_lag_ms=fresh.max_lag_ms,
         member=own.member,
         rank=own.rank,
-        exact=view.exact and not board_window.board.scoring.estimated and own.clamped is UNSET,
+        exact=is_exact and own.clamped is UNSET,
         score=own.score,
         reached_at=own.reached_at,
         data=own.data,
@@ -382,34 +381,6 @@ async def _previous(
         return None
     score = board_window.definition.score_format.show(own.score)
     return PreviousRank(before.id, own.rank, score, view.total, view.group or UNSET)
-
-
-async def ranks_of(
-    services: RankServices,
-    board: str,
-    window: str | None,
-    members: Collection[str],
-    after: str,
-    *,
-    exact: bool | None,
-) -> dict[str, tuple[int, bool]]:
-    """Each member's rank and whether it is exact, once Redis includes the write at `after`.
-
-    The write is already stored, so a timeout, overload or failed read returns no ranks.
-    """
-    if len(members) > RANK_ENTRIES_MAX or services.overload.gives_way(Reads.RANKS):
-        return {}
-    until_s = asyncio.get_running_loop().time() + services.config.api.rank_wait_s
-    is_exact = must_be_exact(services, exact, after)
-    read = services.ranks.members if is_exact else services.ranks.estimates
-    try:
-        async with asyncio.timeout_at(until_s):
-            views = await read_after(
-                services, after, board, window, until_s, lambda shown: read(shown, [*members])
-            )
-            return {row.member: (row.rank, view.exact) for view in views for row in view.entries}
-    except (TimeoutError, Refused):
-        return {}
 
 
 def _not_ranked(

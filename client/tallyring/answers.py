@@ -275,12 +275,16 @@ class ScoreRank(Read):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Page(Read):
-    """An iterable page of entries, best first. `offset` is the number of entries before it."""
+    """An iterable page of entries, best first. `offset` is the number of entries before it.
+
+    exact: False if some members with equal scores are ordered by name instead of by their times.
+    """
 
     entries: Sequence[RankedEntry]
     offset: int = 0
     next: str | None = None
     compared: ComparedWindow | None = None
+    exact: bool = True
 
     def __iter__(self) -> Iterator[RankedEntry]:
         return iter(self.entries)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from tallyring.default_times import default_times, name_of
 from tallyring.ids import Id, normalized
-from tallyring.keys import random_key
+from tallyring.keys import is_random, random_key
 
 COUNTERS = "counters"
 """The built-in board whose members are the counters."""
@@ -69,9 +69,11 @@ class Entry:
             default is later than that of the previous entry that this process made for the member,
             so that the later of the two wins.
         key: the idempotency key, random by default. If your service can receive an event twice,
-            pass its ID here and its time as `at`: deduplication needs both.
+            pass its ID here. It then counts once within the board's `key_retention`.
         skip_closed: if no window of the board is open, such as between two events, skip the entry
             instead of rejecting the whole write. Its result then has `board_closed`.
+        undated: set for you if you pass `key` without `at`, so that another call with this key is
+            a retry although its time differs.
     """
 
     board: str = field(kw_only=False)
@@ -85,6 +87,7 @@ class Entry:
     at: datetime | int = field(default_factory=_now_ms)
     key: str = field(default_factory=random_key)
     skip_closed: bool | None = None
+    undated: bool | None = None
 
     if TYPE_CHECKING:  # the arguments accept any Id, but the attributes are strings
 
@@ -102,12 +105,15 @@ class Entry:
             at: datetime | int = ...,
             key: Id = ...,
             skip_closed: bool | None = ...,
+            undated: bool | None = ...,
         ) -> None: ...
 
     def __post_init__(self) -> None:
         """Store the IDs, the time and the score in the form in which they are sent."""
         if not isinstance(self.at, _DefaultTime):
             object.__setattr__(self, "at", unix_ms(self.at))
+        elif not is_random(self.key):
+            object.__setattr__(self, "undated", True)
         # Invalid values are kept, because `on_refused` also receives invalid rows as entries.
         for name in ("member", "actor", "key"):
             object.__setattr__(self, name, normalized(getattr(self, name)))

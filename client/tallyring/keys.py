@@ -24,6 +24,11 @@ def random_key() -> str:
     return _RandomKey(secrets.token_urlsafe(16))
 
 
+def is_random(key: object) -> bool:
+    """Whether a key is from `random_key`, and so not the caller's."""
+    return isinstance(key, _RandomKey)
+
+
 def take_unsent(key: str) -> bool:
     """Record that a key is about to be sent or queued. Returns True if it never was before."""
     if isinstance(key, _RandomKey) and key.is_unsent:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from cluster.chaos.layout import region_of
 from cluster.chaos.ledger import Loss, Outcome
-from cluster.expected import BoardSpec, ranked
+from cluster.expected import FINAL, BoardSpec, ranked
 from cluster.expected_windows import Window
 
 MAJORITY_MIN = 2  # of the three or more agents that a deadline needs
@@ -112,7 +112,7 @@ def _wrong_rows(contest: Contest, served: Served, losses: Collection[Loss]) -> I
     if missing := _required(contest, losses) - excused - members:
         yield f"INCOMPLETE: {len(members)} members, without {sorted(missing)}"
     entries = [(name, contest.entries[name].score, contest.entries[name].at_ms) for name in members]
-    expected = tuple(place[:3] for place in ranked(contest.spec, entries, contest.window))
+    expected = tuple(place[:3] for place in ranked(contest.spec, entries, contest.window, FINAL))
     if served.rows != expected:
         yield f"with WRONG RANKS OR SCORES: {served.rows}, expected {expected}"
     if served.total != len(served.rows):

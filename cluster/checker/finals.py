@@ -21,7 +21,7 @@ import aiohttp
 import msgpack
 
 from cluster.checker.scores import PAGE, Verdict, fetch
-from cluster.expected import ACTED, BoardSpec, Expectation, Place
+from cluster.expected import ACTED, FINAL, BoardSpec, Expectation, Place
 from cluster.expected_windows import Window
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.busy import patient_request
@@ -79,7 +79,7 @@ async def _check(
     verdict: Verdict,
     deadline_s: float,
 ) -> ShownFinal | None:
-    expected = expectation.places(spec.name, window)
+    expected = expectation.places(spec.name, window, FINAL)
     where = f"{spec.name} {window.id}"
     hashes = []
     path = f"/v1/boards/{quote(spec.name, safe='')}/windows/{quote(window.id)}/final"

@@ -24,7 +24,7 @@ from redis.asyncio import Redis
 
 from agent.errors import first_error
 from agent.shards import shard_of
-from cluster.expected import ACTED, BoardSpec, Expectation, Place
+from cluster.expected import ACTED, IN_REDIS, BoardSpec, Expectation, Place
 from cluster.expected_windows import ALL, Window
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.busy import patient_request
@@ -222,7 +222,8 @@ class _RegionCheck:
                     f"{self._region.name} api {where}: asked for {want.member!r}: {got},"
                     f" expected {want}"
                 )
-        await self._window_in_redis(spec, window, expected, verdict)
+        in_redis = self._expectation.places(spec.name, window, IN_REDIS)
+        await self._window_in_redis(spec, window, in_redis, verdict)
         return verdict
 
     async def _window_in_redis(

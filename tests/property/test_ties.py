@@ -74,7 +74,7 @@ def test_redis_order_matches_pairwise_comparison(
     rules = Rules("sum", order, ties, score=score)
     encoding = encoding_of(rules, ties, order)
     actual = in_redis(encoding, standing, low=order == "low")
-    expected = ranked(rules, {name: pair for name, pair in standing.items()})  # noqa: C416 -- a wider type
+    expected = ranked(rules, standing, tie_max=0)
     assert [name for name, _ in actual] == [line.member for line in expected]
     for (_, composite), line in zip(actual, expected, strict=True):
         assert encoding.score_of(composite) == line.score
@@ -127,7 +127,7 @@ def test_scoring_rules_and_redis_order_match_the_oracle(
         standing = definition.scoring.standing_of(cells_of(rule, entries, low=low))
         assert standing is not None
         actual[member] = standing.score, standing.reached_ms
-    lines = lines_of(rules, [entry for _, entry in history])
+    lines = lines_of(rules, [entry for _, entry in history], tie_max=0)
     assert actual == {line.member: (line.score, line.reached_ms) for line in lines}
     order_of_redis = in_redis(encoding_of(rules, ties, order), actual, low=low)
     assert [name for name, _ in order_of_redis] == [line.member for line in lines]

@@ -6,6 +6,7 @@ entries, and members are compared pairwise as the documentation describes.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cmp_to_key
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 ALL_START_MS = 946_684_800_000  # 2000-01-01
 ALL_SPAN_MS = 1_988_150_400_000  # to 2063-01-01
 TICKS_MS = (1, 1_000, 60_000)
+TIE_MAX = 32
 
 
 class OracleEntry(NamedTuple):
@@ -115,7 +117,7 @@ def standing(rules: Rules, entries: list[OracleEntry]) -> tuple[int, int | None]
 
 
 def lines_of(
-    rules: Rules, history: Iterable[OracleEntry], hidden: Iterable[str] = ()
+    rules: Rules, history: Iterable[OracleEntry], hidden: Iterable[str] = (), tie_max: int = TIE_MAX
 ) -> list[Line]:
     """A board's ranking, best first, without the banned members in `hidden`."""
     by_member: dict[str, list[OracleEntry]] = {}
@@ -123,11 +125,22 @@ def lines_of(
         by_member.setdefault(entry.member, []).append(entry)
     for member in hidden:
         by_member.pop(member, None)
-    return ranked(rules, {name: standing(rules, entries) for name, entries in by_member.items()})
+    standings = {name: standing(rules, entries) for name, entries in by_member.items()}
+    return ranked(rules, standings, tie_max)
 
 
-def ranked(rules: Rules, standings: Mapping[str, tuple[int, int | None]]) -> list[Line]:
-    """Rank the members with these scores and times."""
+def ranked(
+    rules: Rules, standings: Mapping[str, tuple[int, int | None]], tie_max: int = TIE_MAX
+) -> list[Line]:
+    """Rank the members with these scores and times.
+
+    Up to `tie_max` members with one score and tick are ordered by their exact times.
+    """
+    keys = {
+        name: (rules.clamped_score(score), rules.timed and rules.tick_start_ms(reached_ms or 0))
+        for name, (score, reached_ms) in standings.items()
+    }
+    tie_sizes = Counter(keys.values())
 
     def compare(first: str, second: str) -> int:
         """Negative if `first` ranks ahead of `second`."""
@@ -141,6 +154,12 @@ def ranked(rules: Rules, standings: Mapping[str, tuple[int, int | None]]) -> lis
             return -1 if better else 1
         if rules.timed:
             ticks = [rules.tick_start_ms(standings[name][1] or 0) for name in (first, second)]
+            if (
+                rules.tick_ms > 1
+                and keys[first] == keys[second]
+                and tie_sizes[keys[first]] <= tie_max
+            ):
+                ticks = [standings[name][1] or 0 for name in (first, second)]
             if ticks[0] != ticks[1]:
                 earlier = ticks[0] < ticks[1]
                 return -1 if earlier == (rules.ties == "first") else 1

@@ -34,13 +34,15 @@ def test_the_first_to_reach_a_total_ranks_higher() -> None:
     assert board(*entries, ("late", -1, T0), ties="last")[0][1] == "late"
 
 
-def test_within_a_tick_the_order_is_the_one_of_bytes() -> None:
+def test_within_a_tick_only_a_long_tie_has_the_order_of_bytes() -> None:
     # The default range of a sum leaves minutes: both fall into the same one.
     entries = [("a", 3, T0), ("b", 3, T0 + MINUTE - 1)]
-    assert [m for _, m, _ in board(*entries)] == ["b", "a"]
-    assert [m for _, m, _ in board(*entries, order="low")] == ["a", "b"]
+    assert [m for _, m, _ in board(*entries)] == ["a", "b"]
+    assert [m for _, m, _ in board(*entries, ties="last", order="low")] == ["b", "a"]
+    entries += [(f"A{number}", 3, T0 + MINUTE - 1) for number in range(31)]
+    assert [m for _, m, _ in board(*entries)][:2] == ["b", "a"]
     # A narrow range leaves milliseconds.
-    assert [m for _, m, _ in board(*entries, score=(0, 4095))] == ["a", "b"]
+    assert [m for _, m, _ in board(*entries, score=(0, 4095))][:2] == ["a", "b"]
 
 
 def test_bytes_and_not_characters_order_members() -> None:

@@ -654,6 +654,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
     is_sharded: bool = False,
     base: tuple[bytes, bool] | None = None,
     review: str | None = None,
+    has_exact_ties: bool = False,
 ) -> bytes:
     """The 32-byte digest of everything that a list depends on.
 
@@ -664,6 +665,7 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
         total: the sum of the standings' digests (rows.py).
         is_sharded: the same rows then have another hash than before the first split.
         base: of a revision, the hash of the list that it replaces, and its `current_rules`.
+        has_exact_ties: new orders are those of `encoding.exact()`.
     """
     order = order_of(encoding)
     fields = [version, sorted(required), order, key, _bytes(hidden), _bytes(total)]
@@ -677,6 +679,8 @@ def content_digest(  # noqa: PLR0913 -- everything that a list depends on
         fields.append((*base, True))  # the constants are part of stored digests
     elif hidden and rewards is not None and rewards.leagues:
         fields.append(())
+    if has_exact_ties and encoding.is_coarse:
+        fields.append(order_of(encoding.exact()))
     return blake2b(msgpack.packb(fields), digest_size=DIGEST_BYTES).digest()
 
 

@@ -475,12 +475,14 @@ class SumCounting:
             if value and (record := idempotency_record.unpack(value)):
                 records.append((writer.inc, record))
         cell = (buckets[0], member, slot)
-        content = idempotency_record.content_of(amount, at_ms)
+        content = digest = idempotency_record.content_of(amount, at_ms)
+        if entry.undated:
+            content = idempotency_record.undated(digest, self._retention_ms)
         if records:
             bucket = at_ms // RECORD_BUCKET_MS
             records = [r for r in records if r[1].at_ms // RECORD_BUCKET_MS == bucket] or records
             first = idempotency_record.first(records)
-            if first.content != content:
+            if not first.content.startswith(digest):
                 raise Conflict(
                     "key_conflict",
                     f"idempotency key {entry.key!r} was already used with different parameters",

@@ -54,6 +54,22 @@ def spaces_near(board: str, bucket: int, generation: int) -> tuple[bytes, ...]:
     return tuple(keys_space(board, ms, generation) for ms in times if KEYS.at(ms) is not None)
 
 
+@lru_cache(256)
+def spaces_between(board: str, first: int, last: int, generation: int) -> tuple[bytes, ...]:
+    """The spaces of records of the buckets from `first` to `last`."""
+    times = (bucket * RECORD_BUCKET_MS for bucket in range(first, last + 1))
+    return tuple(keys_space(board, ms, generation) for ms in times if KEYS.at(ms) is not None)
+
+
+def undated_groups(record: Row, span_ms: int) -> list[SlotGroup]:
+    """Where an undated record may have duplicates, besides its own bucket."""
+    if (space := decode_space(record.space)) is None:
+        return []
+    first, last = ((record.minor + ms) // RECORD_BUCKET_MS for ms in (-span_ms, span_ms))
+    spaces = spaces_between(space.board, first, last, space.generation)
+    return [(each, record.member, record.slot[:-8]) for each in spaces if each != record.space]
+
+
 def duplicate_groups(record: Row) -> tuple[SlotGroup, SlotGroup]:
     """Where duplicates of a record may be: in its own bucket and in the nearer neighbour."""
     space, member, prefix = record[0], record[1], record[2][:-8]

@@ -195,11 +195,10 @@ def _rule_notes(
     board_window, version = requested.board_window, f"version {override.version}"
     if board_window is None or requested.final.in_force is None:
         return
+    orders = None, order_of(board_window.encoding), order_of(board_window.encoding.exact())
     if current is None:
         yield f"the certified rows are missing; if no agent has them, {version} uses today's rules"
-    elif current.rewards != rewards_in(board_window.definition) or (
-        current.order not in (None, order_of(board_window.encoding))
-    ):
+    elif current.rewards != rewards_in(board_window.definition) or current.order not in orders:
         choice = "keeps the certified ones, unless `current_rules` is set"
         choice = "uses the new ones" if override.current_rules else choice
         yield f"the board's ties, bands or groupings have changed; {version} {choice}"

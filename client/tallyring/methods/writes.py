@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime
 from math import inf
-from time import monotonic
 from typing import Any
 
 from tallyring._batching.sender import Ack, PendingWrite
-from tallyring._batching.write_ranks import fits_in_write, with_ranks
+from tallyring._batching.write_ranks import rank_query
 from tallyring._http.transport import Query, path_of, sought
-from tallyring.answers import Written, answer
+from tallyring.answers import RankedWritten, Written, answer
 from tallyring.arguments import entry_error, to_id
 from tallyring.entry import COUNTERS, Entry, Score, apply_clock, unix_ms
 from tallyring.errors import RateLimited, TallyringError, Unavailable, Unreachable, invalid
@@ -131,9 +130,10 @@ class WriteMethods(BaseClient):
         call = self._transport.call(
             self._timeout_s, writes=True, first=region, retry_rate_limited=self._retry_rate_limited
         )
+        query = {**query, **rank_query(rank, call.deadline)}
         response = await self._transport.answer(call, method, path, None, query)
-        written = answer(Written, {**response, "region": call.region.url})
-        return await self._with_ranks(written, [entry], rank, call.deadline) if rank else written
+        kind = RankedWritten if "rank" in response else Written
+        return answer(kind, {**response, "region": call.region.url})
 
     async def count(
         self,
@@ -168,6 +168,7 @@ class WriteMethods(BaseClient):
 
         Raises:
             Refused: an entry was permanently rejected.
+            UnknownWindow: none of the boards has the window that `rank` names. Nothing is written.
             NotReplicated: a region stored them, but no second region confirmed it in time.
             Unreachable, Unavailable: no region accepted them in time, and there is no outbox.
         """
@@ -175,23 +176,13 @@ class WriteMethods(BaseClient):
         _require_entries(*entries, rank=rank)
         for each in entries:
             apply_clock(each, self._clock)
-        deadline = monotonic() + self._timeout_s
-        needs_read = rank and not fits_in_write(entries, self._timeout_s)
-        write = PendingWrite(entries, False if needs_read else rank)
+        write = PendingWrite(entries, rank)
         try:
             await self._send_or_queue(write, ack)
         except TallyringError as error:
             error.entries, error.definite = write.pending, write.is_definite and error.definite
             raise
-        if needs_read:
-            return await self._with_ranks(write.result(), entries, rank, deadline)
         return write.result()
-
-    async def _with_ranks(
-        self, written: Written, entries: Sequence[Entry], rank: bool | str, deadline: float
-    ) -> Written:
-        wait_s = min(self._after_s, deadline - monotonic())
-        return await with_ranks(self._transport, written, entries, rank, wait_s)
 
     async def _send_or_queue(self, write: PendingWrite, ack: Ack) -> None:
         delivery = self._started()

@@ -116,6 +116,7 @@ class Encoding:
         self._tie_span = 1 << int(meta["group_b" if in_group else "b"])
         self._score_limit = (1 << (EXACT_BITS - int(meta["b"]))) - 1
         self._epoch_ms, self._tick_ms = int(meta["epoch_ms"]), int(meta["tick_ms"])
+        self.is_coarse = self._tick_ms > 1  # Redis then orders some different times by name
         self._inverted = (meta["ties"] == "last") == self.low
         self._decimals = int(meta.get("decimals", 0))
         self._columns = json.loads(meta.get("columns", "[]"))

@@ -25,6 +25,7 @@ class MergedRead:
     total: the number of members when the ranks were counted.
     holders: also counts the group's members that are not ranked.
     is_ungrouped: the requested member has a score, but no group.
+    is_ordered: false if a row may be misplaced, because Redis lacks the times that break its tie.
     encoding: None while no shard is known to have the window.
     """
 
@@ -33,7 +34,7 @@ class MergedRead:
         self.target = target
         self.parts: dict[int, Part] = {}
         self.total = self.holders = 0
-        self.is_ungrouped = False
+        self.is_ungrouped, self.is_ordered = False, True
         self.encoding: Encoding | None = None
 
     async def member(self, member: str, around: int) -> Ranking:
@@ -56,16 +57,17 @@ class MergedRead:
 
     async def _member(self, home: int, member: str, around: int) -> Ranking:
         others = [shard for shard in self._all if shard != home]
-        parts = await self._query([home], ("member", member, around), 2 * around + 1)
+        reach = around + 1  # the next rows show whether the outer ones are tied
+        parts = await self._query([home], ("member", member, reach), 2 * reach + 1)
         own = next((row for row in parts[0].rows if row.member == member), None)
         if own is None:
             return self._ranked(self._merge(parts + await self._page(others, 0, 0)), 0, 0)
         if others:
-            parts += await self._locate(others, own, around, around)
+            parts += await self._locate(others, own, reach, reach)
         rows = self._merge(parts)
         index = rows.index(own)
         before = min(index, around)
-        rows = rows[index - before : index + around + 1]
+        rows = self._shown(rows, index - before, index + around + 1)
         offset = sum(part.ahead for part in parts) - before
         if rows[0].score == own.score:
             return self._ranked(rows, offset, sum(part.better for part in parts))
@@ -73,12 +75,15 @@ class MergedRead:
 
     async def page(self, offset: int, limit: int) -> Ranking:
         """Rank `limit` members after the best `offset`."""
+        above = min(offset, 1)  # the adjacent rows show whether the outer ones are tied
+        first, count = offset - above, above + limit + 1
         if len(self._all) == 1:
-            rows = self._merge(await self._page(self._all, offset, limit))
-        elif offset <= SKIP_ROWS_MAX:
-            rows = self._merge(await self._page(self._all, 0, offset + limit))[offset:][:limit]
+            rows = self._merge(await self._page(self._all, first, count))
+        elif first <= SKIP_ROWS_MAX:
+            rows = self._merge(await self._page(self._all, 0, first + count))[first:][:count]
         else:
-            rows = await self._deep_page(offset, limit)
+            rows = await self._deep_page(first, count)
+        rows = self._shown(rows, above, above + limit)
         return self._ranked(rows, offset, await self._better(rows, offset))
 
     async def among(self, members: Iterable[str]) -> Ranking:
@@ -91,7 +96,7 @@ class MergedRead:
         )
         rows = self._merge([part for (part,) in results])
         self.total = len(rows)
-        return self._ranked(rows, 0, 0)
+        return self._ranked(self._shown(rows, 0, len(rows)), 0, 0)
 
     async def groups(self, after: str, limit: int) -> list[GroupSize]:
         """The next `limit` groups of the target's grouping by value, including empty ones."""
@@ -145,6 +150,14 @@ class MergedRead:
             return offset
         parts = await self._locate(self._all, rows[0], 0, 0)
         return min(offset, sum(part.better for part in parts))
+
+    def _shown(self, rows: list[Row], start: int, stop: int) -> list[Row]:
+        """Cut the rows of the result, and note whether one of them is in a tie."""
+        shown = rows[start:stop]
+        if shown and self.encoding and self.encoding.is_coarse:
+            nearby = rows[max(0, start - 1) : stop + 1]
+            self.is_ordered = len({row[:2] for row in nearby}) == len(nearby)
+        return shown
 
     def _ranked(self, rows: Sequence[Row], offset: int, better: int) -> Ranking:
         ranking = list(enumerate(rows, offset + 1))

@@ -81,10 +81,10 @@ class AsyncReader:
         _check_range("limit", limit, 1, PAGE_MAX)
         _check_range("offset", offset, 0, OFFSET_MAX)
         _check_group(group, needs_value=True)
-        _, _, entries, fields = await self._read(
+        _, read, entries, fields = await self._read(
             board, window, lambda read: read.page(offset, limit), profiles, group
         )
-        return Page(entries=entries, offset=offset, **fields)
+        return Page(entries=entries, offset=offset, exact=read.is_ordered, **fields)
 
     async def rank(
         self,
@@ -119,7 +119,7 @@ class AsyncReader:
             rank=own.rank,
             score=own.score,
             top_percent=float(f"{100 * own.rank / fields['total']:.4g}"),
-            exact=not (index.estimated or own.clamped),
+            exact=read.is_ordered and not (index.estimated or own.clamped),
             clamped=own.clamped,
             reached_at=own.reached_at,
             rounded=own.rounded,
@@ -144,12 +144,13 @@ class AsyncReader:
         _check_range("number of members", len(names), 1, AMONG_MAX)
         for name in names:
             _check_name("members", name)
-        _, _, entries, fields = await self._read(
+        _, read, entries, fields = await self._read(
             board, window, lambda read: read.among(names), profiles
         )
         ranked = {entry.member for entry in entries}
         entries = [replace(entry, band=None) for entry in entries]  # these ranks are relative
-        return Among(entries=entries, missing=[n for n in names if n not in ranked], **fields)
+        missing = [name for name in names if name not in ranked]
+        return Among(entries=entries, missing=missing, exact=read.is_ordered, **fields)
 
     async def groups(
         self, board: str, grouping: str, *, window: str | None = None

@@ -81,9 +81,24 @@ test("a write counts once without a rank", async () => {
   await create("ts.unranked");
   await game.ban("eve", { board: "ts.unranked" });
   const banned = await game.add("ts.unranked", "eve", 3, { rank });
-  const misspelled = await game.add("ts.unranked", "ann", 3, { rank: "weak" });
-  for (const written of [banned, misspelled])
-    assert.deepEqual([written.rank, written.score, written.duplicate], [undefined, { all: 3 }, undefined]);
+  assert.deepEqual([banned.rank, banned.score, banned.duplicate], [undefined, { all: 3 }, undefined]);
+});
+
+test("a misspelled window is rejected before the write", async () => {
+  await create("ts.spelled", { rule: "sum", windows: ["all", "day", "last:7d"] });
+  const entries = [{ board: "ts.spelled", member: "ann", add: 3 }, { board: "counters", member: "ts.visits", add: 1 }];
+  for (const given of [entries.slice(0, 1), entries])
+    await assert.rejects(game.write(given, { rank: "dya" }), { code: "unknown_window" });
+  const written = await game.write(entries, { rank: "day" });
+  assert.deepEqual(written.entries.map((each) => [each.rank, each.score.all]), [[1, 3], [undefined, 1]]);
+  assert.equal((await game.add("ts.spelled", "bob", 9, { rank: "last:7d" })).rank, 1);
+});
+
+test("a key without a time counts once", async () => {
+  await create("ts.undated");
+  await game.add("ts.undated", "ann", 5, { key: "order-77", at: Date.now() - 31 * 60_000 });
+  const again = await game.add("ts.undated", "ann", 5, { key: "order-77" });
+  assert.deepEqual([again.duplicate, again.score], [true, { all: 5 }]);
 });
 
 test("a write succeeds while ranks are unavailable", async () => {

@@ -78,7 +78,7 @@ async def test_ranks_equal_single_reads(api, ties):
 
 
 async def test_ranks_with_neighbors_share_one_script_call(api, monkeypatch):
-    await fill(api, "shared-call")
+    await fill(api, "shared-call", ties="member")  # a tie of times would be read again
     steps_per_call, read = [], SortedSets.read
 
     def counted(sets, source, steps, **options):

@@ -13,12 +13,21 @@ from urllib.parse import urlsplit
 
 import pytest
 import pytest_asyncio
-from tallyring import AsyncClient, Client, Entry, Malformed, ProfileWritten, RankedWritten
+from tallyring import (
+    AsyncClient,
+    Client,
+    Entry,
+    Malformed,
+    ProfileWritten,
+    RankedWritten,
+    UnknownWindow,
+)
 
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import members, process_at
 from tests.integration.fixtures.node_rig import needs_node, node
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -32,7 +41,8 @@ OLD_PICKLE = (
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def url():
     """An agent with two shards."""
-    async with LocalRing(("eu",), settings={"ring": {"shards": 2}}) as ring:
+    settings = {"ring": {"shards": 2}, "projection": {"sliding_s": 2}}
+    async with LocalRing(("eu",), settings=settings) as ring:
         yield ring["eu"].url
 
 
@@ -146,9 +156,40 @@ async def test_a_write_counts_once_without_a_rank(game):
     await create(game, "unranked", rule="sum")
     await game.ban("eve", board="unranked")
     banned = await game.add("unranked", "eve", 3, rank=True)
-    misspelled = await game.add("unranked", "ann", 3, rank="weak")
-    for written in (banned, misspelled):
-        assert (written.rank, written.score, written.duplicate) == (None, {"all": 3}, False)
+    assert (banned.rank, banned.score, banned.duplicate) == (None, {"all": 3}, False)
+
+
+async def test_a_misspelled_window_is_rejected_before_the_write(game):
+    await create(game, "spelled", rule="sum", windows=["all", "day"])
+    await create(game, "liked", rule="distinct", members="items")
+    entry, liked = Entry("spelled", "ann", add=3), await game.like("liked", "clip", "ann")
+    for write in (
+        game.write(entry, rank="dya"),
+        game.write(entry, Entry("counters", "visits", add=1), rank="dya"),
+        game.unlike("liked", "clip", "ann", after=liked, rank="dya"),
+    ):
+        with pytest.raises(UnknownWindow):
+            await write
+    assert (await game.like("liked", "clip", "bob")).score == {"all": 2}
+
+    written = await game.write(entry, Entry("counters", "visits", add=1), rank="day")
+    assert [(each.rank, each.duplicate) for each in written] == [(1, False), (None, False)]
+
+
+@pytest.mark.parametrize("ties", ["first", "shared"])
+async def test_a_sliding_window_has_the_rank_before_its_next_update(game, ties):
+    board, week = f"sliding-{ties}", "last:7d"
+    await game.create(board, rule="sum", ties=ties, windows=["all", week])
+    await game.write(Entry(board, "a", add=30), Entry(board, "b", add=20))
+
+    async def is_computed():
+        return (await game.top(board, window=week)).total == 2
+
+    await eventually(is_computed)
+
+    written = [await game.add(board, "a", -1, rank=week), await game.add(board, "c", 25, rank=week)]
+    written += await game.write(Entry(board, "b", add=80), Entry(board, "d", add=90), rank=week)
+    assert [(each.rank, each.exact) for each in written] == [(n, False) for n in (1, 2, 1, 2)]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The documentation's Redis readers in three languages rank as the API does.
+"""The documentation's Redis readers in three languages rank as Redis does.
 
 Python always runs. JavaScript needs `node` and the package ioredis, Go needs `go` and the module
 go-redis in its cache; NODE_PATH says where packages of node are, as for node itself. Without them
@@ -82,8 +82,8 @@ class Served:
         return await send(self.session, self.ring["eu"], method, where, body)
 
     def lines(self, board: str) -> list[Line]:
-        """What a board must show."""
-        return lines_of(self.boards[board], self.said[board], [BANNED])
+        """What a reader must show of a board. It has only the times that Redis keeps."""
+        return lines_of(self.boards[board], self.said[board], [BANNED], tie_max=0)
 
     async def fill(self, board: str, rules: Rules, said: list[OracleEntry]) -> None:
         """Define a board, write its entries, and wait until they rank as they must."""
@@ -92,7 +92,7 @@ class Served:
         await serves(self.session, self.ring["eu"], board)
         entries = [{"member": one.member, "score": one.number, "at": one.at_ms} for one in said]
         await self.ask("POST", f"/v1/boards/{board}/entries", {"entries": entries})
-        names = [(line.rank, line.member) for line in self.lines(board)]
+        names = [(line.rank, line.member) for line in lines_of(rules, said, [BANNED])]
 
         async def ranked() -> bool:
             where = f"/v1/boards/{board}/entries?limit=1000"

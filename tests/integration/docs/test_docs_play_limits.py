@@ -371,7 +371,7 @@ def test_prizes_follow_the_limits_and_the_review(ring, clients, guide, tmp_path,
 
     for player, score in (("eve", 900), ("ann", 70), ("cy", 10), ("cy", 20), ("cy", 30)):
         play(eu, player, score)
-    ring.advance(minutes=5)  # ties are resolved to the minute
+    ring.advance(minutes=5)
     play(us, "bob", 70)
     ring.converge()
     play(us, "cy", 800)  # over the limit

@@ -28,7 +28,7 @@ from agent.ranks.samples import (
 from agent.ranks.scripts import RANKS
 from agent.shards import name_of_shard, shard_of
 from cluster.local_ring import rank_servers
-from tests.integration.fixtures.projection_rig import NOW_MS
+from tests.integration.fixtures.projection_rig import NOW_MS, no_times
 
 SHARDS = 8
 LARGE = {f"m{n}": n // 5 for n in range(20_000)}
@@ -54,9 +54,8 @@ class Region:
     def reader(self, url=None):
         config = replace(self.agent.config, ring=replace(self.agent.config.ring, shards=SHARDS))
         watermarks = SimpleNamespace(watermark=None)
-        return EstimatingRanks(
-            config, self.client(as_agent(url or self.url)), None, watermarks, clock=self.clock
-        )
+        client = self.client(as_agent(url or self.url))
+        return EstimatingRanks(config, client, None, watermarks, None, no_times, clock=self.clock)
 
     async def estimating(self, url=None, member=FAR):
         """A reader that has samples, and no longer refreshes them."""

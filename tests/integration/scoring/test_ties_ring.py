@@ -172,7 +172,7 @@ def ranges() -> list[tuple[str, Rules]]:
     ]
 
 
-async def test_ticks_of_all_sizes_and_names_within_one(regions: Regions) -> None:
+async def test_ticks_of_all_sizes_and_exact_times_within_one(regions: Regions) -> None:
     steps = {"C": 3, "a": 2, "b": 1, "é": 0, "1s": 1_003, "2s": 2_000, "1m": 60_000}
     early = {"long ago": -ALL_START_MS - 1, "in 1999": -1, "in 2000": 0}
     boards = []
@@ -193,8 +193,7 @@ async def test_ticks_of_all_sizes_and_names_within_one(regions: Regions) -> None
     by_ms = [line.member for line in boards[0].lines()]
     assert by_ms == ["long ago", "in 2000", "in 1999", "é", "b", "a", "C", "1s", "2s", "1m"]
     minutes = next(board for board in boards if board.name == "tick-60000-low-first")
-    in_one_minute = ["1s", "2s", "C", "a", "b", "é", "1m"]  # by their bytes, the lesser first
-    assert [line.member for line in minutes.lines()][3:] == in_one_minute
+    assert [line.member for line in minutes.lines()][3:] == by_ms[3:]
 
 
 @pytest.mark.parametrize("order", ORDERS)

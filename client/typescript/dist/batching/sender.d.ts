@@ -1,4 +1,4 @@
-// Made by `make typescript` from cc2b13c731d07528
+// Made by `make typescript` from d8054aef553f75ab
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused } from "../errors.js";
 import { type Guard, type Transport } from "../http/transport.js";
@@ -17,7 +17,7 @@ export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "
 export declare class PendingWrite {
     #private;
     rank: boolean | string;
-    /** Each entry must be a distinct object. With `rank`, its requests return ranks, and all have one board. */
+    /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
     constructor(entries: Entry[], rank?: boolean | string);
     get isSingle(): boolean;
     /** The entries that no region has acknowledged. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from cc2b13c731d07528
+// Made by `make typescript` from d8054aef553f75ab
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
 import { nowMs } from "../host/timer.js";
@@ -17,7 +17,7 @@ export class PendingWrite {
     #accepted = new Map();
     #positions = [];
     #region = "";
-    /** Each entry must be a distinct object. With `rank`, its requests return ranks, and all have one board. */
+    /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
     constructor(entries, rank = false) {
         this.rank = rank;
         this.#entries = entries;
@@ -87,9 +87,7 @@ export class Sender {
                 if (!(error instanceof Refused))
                     throw error;
                 error.problem.definite = isDefinite &&= error.problem.definite === true;
-                if (write.rank && error.code === "unknown_window")
-                    write.rank = false; // only the rank needs that window
-                else if (!this.#dropsKeys(entries, error))
+                if (!this.#dropsKeys(entries, error))
                     throw error;
                 // The old call would throw this error again at its deadline.
                 call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
@@ -144,14 +142,13 @@ export class Sender {
         return batcher.run(call, document);
     }
     async #post(call, entries, ack, rank) {
-        const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank) };
+        const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank, call.endsAt) };
         let where = ENTRIES_PATH;
         let body = { entries };
-        // Only a board's own route returns ranks.
-        if (entries.length === 1 || rank) {
-            const rows = entries.map(({ board, ...row }) => row);
-            where = path("boards", entries[0].board, "entries");
-            body = rows.length === 1 ? rows[0] : { entries: rows };
+        if (entries.length === 1) {
+            const { board, ...row } = entries[0];
+            where = path("boards", board, "entries");
+            body = row;
         }
         const response = await this.#transport.answer(call, "POST", where, { body, query });
         return { response, region: call.region.url };

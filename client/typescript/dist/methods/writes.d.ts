@@ -1,4 +1,4 @@
-// Made by `make typescript` from 74b708698b06b553
+// Made by `make typescript` from 7f6e768a70946276
 /** Writes of entries: immediate, queued and tallied. */
 import { type WrittenEntries } from "../batching/sender.js";
 import { type Ranking } from "../batching/write-ranks.js";
@@ -35,9 +35,9 @@ export declare class WriteMethods extends BaseClient {
         key?: Id | null;
     }): Promise<Written>;
     /**
-     * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
-     * `key`, pass the event time as `at` too. A like or unlike is queued behind any for the same
-     * member and actor, to keep their order.
+     * Write an entry. Its `at` and `key` are fixed before the first attempt. With your own `key`, it
+     * counts once within the board's `key_retention`. A like or unlike is queued behind any for the
+     * same member and actor, to keep their order.
      */
     write<S = number>(entry: WithIds<Entry>, options?: Writing & Ranking): Promise<Written<S>>;
     /**

@@ -1,9 +1,8 @@
-// Made by `make typescript` from 74b708698b06b553
+// Made by `make typescript` from 7f6e768a70946276
 /** Writes of entries: immediate, queued and tallied. */
 import { PendingWrite } from "../batching/sender.js";
-import { addRanks, fitsInWrite, rankOf } from "../batching/write-ranks.js";
+import { rankOf, rankQuery } from "../batching/write-ranks.js";
 import { Refused, TallyringError, Unreachable, passes } from "../errors.js";
-import { nowMs } from "../host/timer.js";
 import { path, sought } from "../http/transport.js";
 import { toId } from "../ids.js";
 import { made } from "../outbox/delivery.js";
@@ -42,14 +41,11 @@ export class WriteMethods extends BaseClient {
         const rank = rankOf(options);
         const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
         const where = path("boards", board, "actors", member, actor);
-        const query = { at, ack: options.ack, after: position };
         const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
+        const query = { at, ack: options.ack, after: position, ...rankQuery(rank, call.endsAt) };
         const method = present === false ? "DELETE" : "PUT";
         return this.transport.activeCalls.track(async () => {
-            const written = { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
-            if (rank)
-                await addRanks(this.transport, { ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
-            return written;
+            return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
         });
     }
     /** Add to a counter. */
@@ -61,16 +57,11 @@ export class WriteMethods extends BaseClient {
         if (!entries.length)
             throw new TypeError("at least one entry is required");
         const { ack = "local" } = options;
-        const rank = rankOf(options);
-        const endsAt = nowMs() + this.transport.timeoutMs;
-        const needsRead = rank && !fitsInWrite(entries, this.transport.timeoutMs);
-        const write = new PendingWrite(entries, needsRead ? false : rank);
+        const write = new PendingWrite(entries, rankOf(options));
         try {
             return await this.transport.activeCalls.track(async () => {
                 await this.sendOrQueue(write, ack);
                 const result = write.result();
-                if (needsRead)
-                    await addRanks(this.transport, result, entries, rank, endsAt);
                 return Array.isArray(given) ? result : result.entries[0];
             });
         }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5bf110d4c3e0c78b
+// Made by `make typescript` from fd9933b2f11bdeed
 import { type Entry, Refused, TallyringError } from "../errors.js";
 import type { Guard } from "../http/transport.js";
 import { type Id, type WithIds } from "../ids.js";
@@ -47,6 +47,7 @@ export declare class MemoryOutbox implements Outbox {
             [key: string]: string | null;
         } | null;
         skip_closed?: boolean | null;
+        undated?: boolean | null;
         board: string;
     }>;
     protected newest: number;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 5bf110d4c3e0c78b
+// Made by `make typescript` from fd9933b2f11bdeed
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/_outbox/delivery.py and tally.py.
@@ -94,6 +94,8 @@ export function made(given) {
     const [board, member] = [toId("board", given.board), toId("member", given.member)];
     const fixed = { board, member, at: given.at, key: given.key ?? randomKey() };
     const entry = withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
+    if (given.key != null && given.at == null)
+        entry.undated = true; // another call with this key is a retry
     entry.at ??= defaultTimes.next(entry);
     return entry;
 }

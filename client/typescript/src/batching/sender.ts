@@ -28,7 +28,7 @@ export class PendingWrite {
   readonly #positions: string[] = [];
   #region = "";
 
-  /** Each entry must be a distinct object. With `rank`, its requests return ranks, and all have one board. */
+  /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
   constructor(
     entries: Entry[],
     public rank: boolean | string = false,
@@ -103,8 +103,7 @@ export class Sender {
         if (error instanceof Unreachable) error.definite &&= isDefinite;
         if (!(error instanceof Refused)) throw error;
         error.problem.definite = isDefinite &&= error.problem.definite === true;
-        if (write.rank && error.code === "unknown_window") write.rank = false; // only the rank needs that window
-        else if (!this.#dropsKeys(entries, error)) throw error;
+        if (!this.#dropsKeys(entries, error)) throw error;
         // The old call would throw this error again at its deadline.
         call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
       }
@@ -158,14 +157,13 @@ export class Sender {
   }
 
   async #post(call: Call, entries: Entry[], ack: string, rank: boolean | string): Promise<Receipt> {
-    const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank) };
+    const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank, call.endsAt) };
     let where = ENTRIES_PATH;
     let body: object = { entries };
-    // Only a board's own route returns ranks.
-    if (entries.length === 1 || rank) {
-      const rows = entries.map(({ board, ...row }) => row);
-      where = path("boards", entries[0]!.board, "entries");
-      body = rows.length === 1 ? rows[0]! : { entries: rows };
+    if (entries.length === 1) {
+      const { board, ...row } = entries[0]!;
+      where = path("boards", board, "entries");
+      body = row;
     }
     const response = await this.#transport.answer(call, "POST", where, { body, query });
     return { response, region: call.region.url };

@@ -1,8 +1,7 @@
 /** Writes of entries: immediate, queued and tallied. */
 import { PendingWrite, type WrittenEntries } from "../batching/sender.js";
-import { type Ranking, addRanks, fitsInWrite, rankOf } from "../batching/write-ranks.js";
+import { type Ranking, rankOf, rankQuery } from "../batching/write-ranks.js";
 import { type Entry, Refused, TallyringError, Unreachable, passes } from "../errors.js";
-import { nowMs } from "../host/timer.js";
 import { path, sought } from "../http/transport.js";
 import { type Id, type WithIds, toId } from "../ids.js";
 import { type Tally, made } from "../outbox/delivery.js";
@@ -68,13 +67,11 @@ export class WriteMethods extends BaseClient {
     const rank = rankOf(options);
     const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
     const where = path("boards", board, "actors", member, actor);
-    const query = { at, ack: options.ack, after: position };
     const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
+    const query = { at, ack: options.ack, after: position, ...rankQuery(rank, call.endsAt) };
     const method = present === false ? "DELETE" : "PUT";
     return this.transport.activeCalls.track(async () => {
-      const written = { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
-      if (rank) await addRanks(this.transport, { ...written, entries: [written] }, [{ board, member }], rank, call.endsAt);
-      return written;
+      return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
     });
   }
 
@@ -84,9 +81,9 @@ export class WriteMethods extends BaseClient {
   }
 
   /**
-   * Write an entry. Its `at` and `key` are fixed before the first attempt; if you pass your own
-   * `key`, pass the event time as `at` too. A like or unlike is queued behind any for the same
-   * member and actor, to keep their order.
+   * Write an entry. Its `at` and `key` are fixed before the first attempt. With your own `key`, it
+   * counts once within the board's `key_retention`. A like or unlike is queued behind any for the
+   * same member and actor, to keep their order.
    */
   write<S = number>(entry: WithIds<Entry>, options?: Writing & Ranking): Promise<Written<S>>;
   /**
@@ -98,15 +95,11 @@ export class WriteMethods extends BaseClient {
     const entries = Array.isArray(given) ? given.map(made) : [made(given)];
     if (!entries.length) throw new TypeError("at least one entry is required");
     const { ack = "local" } = options;
-    const rank = rankOf(options);
-    const endsAt = nowMs() + this.transport.timeoutMs;
-    const needsRead = rank && !fitsInWrite(entries, this.transport.timeoutMs);
-    const write = new PendingWrite(entries, needsRead ? false : rank);
+    const write = new PendingWrite(entries, rankOf(options));
     try {
       return await this.transport.activeCalls.track(async () => {
         await this.sendOrQueue(write, ack);
         const result = write.result();
-        if (needsRead) await addRanks(this.transport, result, entries, rank, endsAt);
         return Array.isArray(given) ? result : result.entries[0];
       });
     } catch (error) {

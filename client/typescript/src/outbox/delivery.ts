@@ -127,6 +127,7 @@ export function made(given: WithIds<Entry>): Entry {
   const [board, member] = [toId("board", given.board), toId("member", given.member)];
   const fixed = { board, member, at: given.at, key: given.key ?? randomKey() };
   const entry: Entry = withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
+  if (given.key != null && given.at == null) entry.undated = true; // another call with this key is a retry
   entry.at ??= defaultTimes.next(entry);
   return entry;
 }
