@@ -293,6 +293,7 @@ RANK_CODES = (
 """Errors when reading ranks."""
 WRITE_CODES = (
     "unknown_board",
+    "board_retired",
     "out_of_range",
     "grow_only",
     "window_closed",
@@ -311,6 +312,7 @@ COUNTER_CHANGE_CODES = (
 CORRECTION_CODES = ("unknown_board", "unknown_window", "window_closed", *COUNTER_CHANGE_CODES)
 ACTOR_CODES = (
     "unknown_board",
+    "board_retired",
     "member_erased",
     "out_of_range",
     "window_closed",

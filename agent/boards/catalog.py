@@ -429,6 +429,18 @@ class Catalog:
             "unknown_board", f"board: {name[:80]!r} does not exist on this agent", hint=hint
         )
 
+    def writable(self, name: str) -> Board:
+        """Like `board`, for entries: a client must know whether another region could accept them.
+
+        Raises:
+            NotFound: (`board_retired`), or as in `board`.
+        """
+        board = self._boards.get(name)
+        if board is not None and board.retired:
+            hint = "PUT /v1/boards/{board} creates an empty board with this name"
+            raise NotFound("board_retired", f"board: {name!r} was retired", hint=hint)
+        return self.board(name)
+
     def window_of(self, space: bytes) -> BoardWindow | None:
         """The window of a board in use that a space belongs to; else None."""
         # Asked for each row that peers send: `lru_cache` takes twice the time with a key of bytes.

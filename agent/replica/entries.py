@@ -62,7 +62,7 @@ class Write(Operation):
         effects = []
         writer = batch.writer()
         for board_entries in self.by_board:
-            board = batch.state.catalog.board(board_entries.board)
+            board = batch.state.catalog.writable(board_entries.board)
             effect = _count_or_skip(board, board_entries, batch, writer, hlc)
             if effect.refused and not self.partial:
                 raise refusal(effect.refused)
@@ -176,7 +176,7 @@ class CoalescedWrites(Write):
         """Apply the entries, and return one result for each."""
         (board_entries,) = self.by_board
         try:
-            board = batch.state.catalog.board(board_entries.board)
+            board = batch.state.catalog.writable(board_entries.board)
         except Refused as error:
             return [copy_of(error) for _ in board_entries.entries]
         effect = _count_or_skip(board, board_entries, batch, batch.writer(), batch.state.hlc)

@@ -100,7 +100,7 @@ async def _write(context: RankContext, request: ChangeActor, *, present: bool) -
         await stored_after(cast("Region", services), request.after, deadline(services))
 
     def check() -> None:
-        check_distinct(services.state.catalog.board(name))
+        check_distinct(services.state.catalog.writable(name))
 
     await refresh_if_rejected(services, check)
     check()

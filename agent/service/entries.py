@@ -96,7 +96,7 @@ async def write_entries_of_boards(context: RankContext, request: WriteBoardEntri
     for board, (entries, indexes) in by_board.items():
         try:
             context.caller.check_board(board)
-            context.services.state.catalog.board(board)
+            context.services.state.catalog.writable(board)
         except Refused as error:
             if not request.partial:
                 error.errors = errors_of([(indexes[0], error)])

@@ -211,6 +211,8 @@ class Client(Blocking[AsyncClient]):
     windows = iterates(AsyncClient.windows)
     request = waits(AsyncClient.request)
     flush = waits(AsyncClient.flush)
+    rejected = waits(AsyncClient.rejected)
+    discard_rejected = waits(AsyncClient.discard_rejected)
 
     _result_steps = iterates(AsyncClient._result_steps)
 

@@ -40,7 +40,8 @@ class AsyncClient(
         outbox: a file on a local disk that queues writes while no region accepts them. Processes
             can share it. Without it such writes raise, and `send_later` queues in memory.
         on_refused: called with each queued entry that is permanently rejected, and the error.
-            The default logs it. A synchronous function runs in a thread.
+            A synchronous function runs in a thread. Without it, the entry stays in the outbox
+            file and `flush` raises.
         on_late: called likewise with each queued entry that missed a closed window but counted in
             others, and its Written. A warning is always logged. A failed call is not repeated.
         timeout_s: the deadline for one call, including retries and any wait in the client.

@@ -5,6 +5,7 @@ TallyringError
 |   |-- BadCertificate
 |   `-- Overloaded   the call waited in this client until its time was up
 |-- OutboxFull       the entries were not queued
+|-- EntriesRejected  `flush` found queued entries that cannot count
 `-- Refused          a region rejected the request
     |-- NotRanked, UnknownBoard, KeyExpired ...     permanent
     `-- Unavailable                                 temporary, or limited to one region
@@ -16,9 +17,9 @@ from __future__ import annotations
 import json
 import re
 import reprlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from copy import deepcopy
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 from tallyring.entry import Entry
 
@@ -104,6 +105,31 @@ class Refused(TallyringError):
         super().__init__(f"{self.code or status}: {self.detail}{hint}")
 
 
+class Rejection(NamedTuple):
+    """A queued entry that cannot count, and the reason."""
+
+    entry: Entry
+    error: Refused
+
+
+class EntriesRejected(TallyringError):
+    """`flush` found queued entries that cannot count. All other entries were delivered.
+
+    rejected: each of them, with its error.
+    """
+
+    definite = False
+
+    def __init__(self, rejected: Sequence[Rejection], *, are_kept: bool) -> None:
+        self.rejected = tuple(rejected)
+        entry, error = rejected[0]
+        kept = "; they stay in the outbox until discard_rejected() is called" if are_kept else ""
+        super().__init__(
+            f"queued entries were rejected ({len(rejected)}){kept}."
+            f" The first is for board {entry.board!r}: {error}"
+        )
+
+
 class Unavailable(Refused):
     """The request is valid and may succeed later or in another region."""
 
@@ -169,6 +195,10 @@ class Forbidden(Refused):
 
 class UnknownBoard(Refused):
     """The board is undefined, retired or not yet replicated to this region."""
+
+
+class BoardRetired(UnknownBoard):
+    """The entry's board was retired."""
 
 
 class UnknownWindow(Refused):

@@ -135,7 +135,8 @@ class _Outcome:
         """Why an entry must be refused, whatever else there is."""
         board = self._batch.board(figure.board)
         if board is None:
-            return {"unknown_board"}
+            unused = self._batch.agent.state.catalog.find(figure.board)
+            return {"board_retired" if unused is not None and unused.retired else "unknown_board"}
         reasons = set()
         names = [figure.member, *([] if figure.actor is None else [figure.actor])]
         if any(self._gone.erased(name.encode()) for name in names):

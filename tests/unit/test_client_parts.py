@@ -378,9 +378,10 @@ async def test_a_sender_renews_its_claim_while_it_waits_for_a_response(tmp_path)
         renewals.add((tmp_path / "outbox-lock").stat().st_mtime_ns)
         return len(renewals)
 
-    async def send(_entries, _guard):
-        await eventually(renewal_count, equals=3)
-        return [Written(member="ann")]
+    async def send(entries, _guard, **_):
+        if entries:
+            await eventually(renewal_count, equals=3)
+        return [Written(member=entry.member) for entry in entries]
 
     background = Background(tallyring.TallyringError)
     sender = Delivery(background, send, path=tmp_path / "outbox", timeout_s=100)
@@ -405,7 +406,7 @@ async def delivery(refused: Sequence[Refused] = ()) -> AsyncIterator[tuple[Deliv
     """A delivery, and what it sends. The first entries are refused so, all others taken."""
     requests, left = Requests(), list(refused)
 
-    async def send(given: Sequence[Entry], _guard: object) -> list[Written | Refused]:
+    async def send(given: Sequence[Entry], _guard: object, **_: bool) -> list[Written | Refused]:
         requests.append(list(given))
         return [left.pop(0) if left else Written(member=entry.member) for entry in given]
 
@@ -443,7 +444,7 @@ async def test_an_entry_is_sent_though_who_put_it_was_cancelled() -> None:
 async def test_close_interrupts_on_late_without_handing_back_accepted_entries():
     called, refused = asyncio.Event(), []
 
-    async def send(entries, _guard):
+    async def send(entries, _guard, **_):
         return [Written(member=entry.member, late=["day:2040-01-01"]) for entry in entries]
 
     async def on_late(_entry, _written):

@@ -26,6 +26,7 @@ _BY_STATUS = {
     404: (
         "unknown_route",
         "unknown_board",
+        "board_retired",
         "unknown_window",
         "not_ranked",
         "unknown_agent",

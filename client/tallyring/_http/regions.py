@@ -8,6 +8,9 @@ gets a response or no other region is available. One call at a time then tries i
 A region whose Redis is down, or that lacks the write passed as `after`, still serves all other
 requests. If another region serves such a read, rank reads avoid the first for a few seconds.
 
+A region may not have received a new board yet. A write of entries then continues in the others, and
+its board counts as unknown only if every region says so.
+
 A region that reports stale ranks is still tried first, so that its response is available as a last
 resort. The call then looks for current ranks with one brief attempt in each of its `alternatives`.
 """
@@ -171,7 +174,7 @@ class Call:
         self._regions = sorted(regions, key=lambda region: region.url != first)
         self.deadline = now + timeout_s  # may be changed between attempts
         self._timeout_s, self._deadline_max = timeout_s, self.deadline + IN_PROGRESS_S
-        self._wait_max_s = wait_max_s
+        self.wait_max_s = wait_max_s  # may be changed between attempts
         self.repeatable = repeatable  # may be changed between attempts
         self.ranks = ranks
         self.redis_read: RedisRead | None = "ranks" if ranks else None  # set for each request
@@ -192,7 +195,7 @@ class Call:
             self._regions,
             now,
             timeout_s=self._timeout_s,
-            wait_max_s=self._wait_max_s,
+            wait_max_s=self.wait_max_s,
             ranks=self.ranks,
         )
         batch.deadline, batch._is_batch = self.deadline, True
@@ -201,6 +204,21 @@ class Call:
     def continue_after(self, batch: Call) -> None:
         """Prepare to send this call alone, after a batch that may already have stored its write."""
         self._is_definite = self._is_definite and batch._is_definite
+
+    @property
+    def is_definite(self) -> bool:
+        """Whether all failed attempts certainly stored nothing."""
+        return self._is_definite
+
+    def seek_board(self, error: Refused) -> bool:
+        """Exclude the latest attempt's region, which lacks a board. False if it was the last."""
+        others = [each for each in self._regions if each is not self.region]
+        if not others:
+            return False
+        self._regions = others
+        text = f"{error.detail} ({self.region.name}), and the other regions failed recently"
+        self.note(Unreachable(text, definite=True))
+        return True
 
     def left_s(self, now: float) -> float:
         """The time until the deadline."""
@@ -233,7 +251,7 @@ class Call:
 
         region = min(self._regions, key=order)  # a tie goes to the earlier region
         pause_s = self._delay_s(region, now)
-        if pause_s > self._wait_max_s or now + pause_s > self.deadline:
+        if pause_s > self.wait_max_s or now + pause_s > self.deadline:
             raise self._error or self.note(
                 Unreachable("all regions failed recently", definite=True)
             )

@@ -8,25 +8,25 @@ import logging
 import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
 from functools import partial
 from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
 from tallyring._host import process
 from tallyring._host.background import Background
-from tallyring._http.transport import Guard
+from tallyring._outbox.marks import MarkingSender, Send
 from tallyring._outbox.outbox import Inaccessible, Outbox
 from tallyring.answers import Written
 from tallyring.arguments import entry_error
 from tallyring.entry import Clock, Entry, apply_clock
 from tallyring.errors import (
     Refused,
+    Rejection,
     TallyringError,
     Unavailable,
-    UnknownBoard,
     Unreachable,
 )
 from tallyring.tally import Tally
@@ -36,7 +36,7 @@ TALLY_S = 1.0  # for how long tallies accumulate before they are queued
 RETRY_S = 1.0  # before a temporary rejection is retried, and between checks of an idle file
 POLL_S = 0.1  # between checks for other processes' progress while entries are queued
 SCAN_S = 60.0  # between searches for abandoned outbox files
-NEW_BOARD_MS = 60_000  # an entry this recent is retried if its board is unknown
+NEW_BOARD_MS = 60_000  # an entry this recent is retried if no region knows its board
 EXIT_GRACE_S = 30.0  # added to `timeout_s` at exit; a slower `on_refused` is abandoned
 
 P = ParamSpec("P")
@@ -45,7 +45,6 @@ Name = tuple[str, str, str | None]  # an entry's board, member and actor
 Row = tuple[int, Entry]  # an entry with its sequence number in the outbox
 OnRefused = Callable[[Entry, TallyringError], Awaitable[None] | None]
 OnLate = Callable[[Entry, Written], Awaitable[None] | None]
-Send = Callable[[Sequence[Entry], Guard], Coroutine[Any, Any, Sequence[Written | Refused]]]
 
 _log = logging.getLogger("tallyring")
 
@@ -54,6 +53,8 @@ class Delivery:
     """Sends entries on the client's own loop, oldest first. Any thread or loop may call it.
 
     An entry leaves the outbox when a region has accepted it, or when `on_refused` has returned.
+    Without that callback, a rejected entry is kept apart, so that it does not block the others.
+
     Of the processes that share an outbox file, only the one with the *claim* sends. If a full disk
     prevents the removal of a sent entry, this process keeps the claim so that no other resends it.
     """
@@ -82,6 +83,7 @@ class Delivery:
         """Start with empty state in a child process. The parent sends the entries in its memory."""
         self._lock = process.new_lock()
         self._outbox: Outbox
+        self._sender: MarkingSender
         self._is_started = self._is_exiting = self._flush_timed_out = False
         self._application_loop: asyncio.AbstractEventLoop | None = None
         self._main_loop: asyncio.AbstractEventLoop | None = None
@@ -97,6 +99,7 @@ class Delivery:
             with self._lock:
                 if not self._is_started:
                     self._outbox = Outbox(self._path)
+                    self._sender = MarkingSender(self._outbox, self._background, self._send)
                     self._background.submit(_watch(weakref.ref(self), self._path is not None))
                     self._is_started = True
             process.finish_at_exit(self)
@@ -150,6 +153,12 @@ class Delivery:
         """Wait until everything that was tallied or queued so far is sent."""
         if self._is_started:
             await self._background.run(self._flush())
+
+    async def rejected(self, *, discard: bool) -> list[Rejection]:
+        """The entries that were rejected without `on_refused`. `discard` also removes them."""
+        if not self._is_started or self.is_closed:
+            return []
+        return await self._on_disk(self._outbox.rejected, discard=discard)
 
     async def close(self) -> None:
         """Flush for at most `timeout_s`, report unsent entries that no file stores, and close."""
@@ -241,7 +250,11 @@ class Delivery:
         await self._remove_completed()
         self._progressed.set()
         for entry in unsent + self.tally.take(closing=self.is_closed):
-            await self._report_refused(entry, Unreachable(f"{reason} before the entry was sent"))
+            error = Unreachable(f"{reason} before the entry was sent")
+            if self._on_refused is None:
+                _log.error("entry dropped: %s: %s", error, entry)
+            else:
+                await self._run_callback("on_refused", self._on_refused, entry, error)
 
     async def _queue_tallies_soon(self) -> None:
         await asyncio.sleep(TALLY_S)
@@ -319,9 +332,7 @@ class Delivery:
                 error = entry_error(entry)  # older clients stored entries without validating them
                 if error is None:
                     valid.append((number, entry))
-                elif await self._report_refused(entry, error):
-                    self._completed.add(number)
-                else:
+                elif not await self._reject({number: Rejection(entry, error)}):
                     to_retry.add(("", "", None))  # a placeholder: its fields may not be hashable
             if len(valid) < len(rows):
                 await self._remove_completed()
@@ -332,8 +343,10 @@ class Delivery:
                 break
         return last_number
 
-    async def _send_batch(self, batch: Sequence[Row], to_retry: set[Name]) -> None:
-        """Send entries in one request, and add the names of those that need a retry to `to_retry`.
+    async def _send_batch(
+        self, batch: Sequence[Row], to_retry: set[Name], *, without_keys: bool = False
+    ) -> None:
+        """Send entries, and add the names of those that need a retry to `to_retry`.
 
         An actor's like or unlike waits while its previous one is unsent. Otherwise the previous one
         would arrive last, and win.
@@ -345,33 +358,33 @@ class Delivery:
         }
         if not ready:
             return
-        sending = self._send([*ready.values()], self._require_claim)
-        # Use an empty context: this task has the tracing context of whichever caller started it.
-        results = await asyncio.create_task(sending, context=Context())
-        outcomes = [*zip(ready.items(), results, strict=True)]
-        completed = {number for (number, _), result in outcomes if isinstance(result, Written)}
-        for (_, entry), result in outcomes:
-            if isinstance(result, Written) and result.late:
-                _log.warning("entry arrived too late for %s: %s", ", ".join(result.late), entry)
+        results, expired = await self._sender.send(ready, without_keys=without_keys)
+        accepted, late, rejections = set[int](), list[tuple[Entry, Written]](), {}
+        for number, result in results.items():
+            entry = ready[number]
+            if isinstance(result, Written):
+                accepted.add(number)
+                if result.late:
+                    _log.warning("entry arrived too late for %s: %s", ", ".join(result.late), entry)
+                    late.append((entry, result))
+            elif self._is_temporary(entry, result):
+                to_retry.add(_name(entry))
+            else:
+                rejections[number] = Rejection(entry, result)
         try:
-            for (number, entry), result in outcomes:
-                if isinstance(result, Written):
-                    if result.late and self._on_late:
-                        await self._run_callback("on_late", self._on_late, entry, result)
-                elif await self._handle_rejection(entry, result):
-                    completed.add(number)
-                else:
-                    to_retry.add(_name(entry))
+            if self._on_late is not None:
+                for entry, written in late:
+                    await self._run_callback("on_late", self._on_late, entry, written)
+            reported = await self._reject(rejections)
         finally:  # accepted entries are completed even if `close` interrupts a callback
-            self._completed |= completed
-            if completed:
-                self._flush_timed_out = False
+            self._completed |= accepted
+        if accepted or reported:
+            self._flush_timed_out = False
+        to_retry.update(_name(ready[number]) for number in rejections.keys() - reported)
         await self._remove_completed()
-
-    async def _require_claim(self) -> None:
-        """Raise if another process has the claim: a resent like could undo its later unlike."""
-        if not await self._on_disk(self._outbox.renew):
-            raise TallyringError("this process stalled, and another took over the outbox")
+        if expired:
+            rows = [(number, ready[number]) for number in expired]
+            await self._send_batch(rows, to_retry, without_keys=True)
 
     async def _remove_completed(self) -> None:
         """Remove completed entries from the outbox. If that fails, later passes skip them."""
@@ -386,28 +399,36 @@ class Delivery:
         else:
             self._completed -= completed
 
-    async def _handle_rejection(self, entry: Entry, error: Refused) -> bool:
-        """Pass a permanent rejection to `on_refused`. Returns False if a retry is needed."""
+    def _is_temporary(self, entry: Entry, error: Refused) -> bool:
+        if error.code != "unknown_board":
+            return isinstance(error, Unavailable)
         assert isinstance(entry.at, int)
         is_recent = entry.at > (self._clock or time.time)() * 1000 - NEW_BOARD_MS
-        if isinstance(error, Unavailable):
-            return False
-        if isinstance(error, UnknownBoard) and is_recent:
-            self._warn_once(f"retrying for one minute in case the board is new: {error}")
-            return False
-        return await self._report_refused(entry, error)
+        if is_recent or isinstance(error, Unavailable):
+            self._warn_once(f"retrying in case the board is new: {error}")
+            return True
+        return False
 
     def _warn_once(self, message: str) -> None:
         if message != self._last_warning:
             self._last_warning = message
             _log.warning("%s", message)
 
-    async def _report_refused(self, entry: Entry, error: TallyringError) -> bool:
-        """Call `on_refused`, or log the entry. Returns False if the callback failed."""
+    async def _reject(self, rejections: Mapping[int, Rejection]) -> set[int]:
+        """Pass entries to `on_refused`, or keep them. Returns the numbers that need no retry."""
         if self._on_refused is None:
-            _log.error("entry dropped: %s: %s", error, entry)
-            return True
-        return await self._run_callback("on_refused", self._on_refused, entry, error)
+            if rejections:
+                errors = {number: error for number, (_, error) in rejections.items()}
+                await self._on_disk(self._outbox.reject, errors)
+            for entry, error in rejections.values():
+                _log.error("queued entry rejected: %s: %s", error, entry)
+            return {*rejections}
+        reported = set[int]()
+        for number, (entry, error) in rejections.items():
+            if await self._run_callback("on_refused", self._on_refused, entry, error):
+                self._completed.add(number)
+                reported.add(number)
+        return reported
 
     async def _run_callback(
         self, name: str, callback: Callable[[Entry, T], object], entry: Entry, outcome: T

@@ -7,15 +7,17 @@ import logging
 import re
 import sqlite3
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from enum import StrEnum
 from pathlib import Path
 from weakref import WeakSet
 
 from tallyring._host import process
 from tallyring._outbox.file_lock import SenderLock, is_busy
 from tallyring.entry import Entry
-from tallyring.errors import OutboxFull, TallyringError
+from tallyring.errors import OutboxFull, Refused, Rejection, TallyringError, refusal
+from tallyring.keys import take_unsent
 
 ENTRIES_MAX = 100_000
 LOCKED_S = 10.0  # the longest wait for other processes' transactions
@@ -31,9 +33,23 @@ _HAS_ACTOR = "CASE WHEN json_valid(entry) THEN json_extract(entry, '$.actor') IS
 _SCHEMA = f"""
 PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA fullfsync = ON;
 CREATE TABLE IF NOT EXISTS entries (number INTEGER PRIMARY KEY AUTOINCREMENT, entry TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS marks (number INTEGER PRIMARY KEY, mark TEXT NOT NULL);
+CREATE TRIGGER IF NOT EXISTS unmark AFTER DELETE ON entries
+    BEGIN DELETE FROM marks WHERE number = old.number; END;
+CREATE TABLE IF NOT EXISTS rejected (
+    number INTEGER PRIMARY KEY, entry TEXT NOT NULL, problem TEXT NOT NULL, status INTEGER NOT NULL
+);
 CREATE INDEX IF NOT EXISTS actors ON entries ({", ".join(_NAME).format("entry")}) WHERE {_HAS_ACTOR}
-"""
+"""  # noqa: S608
 _SAME_NAME = " AND ".join(f"{each.format('entry')} = {each.format(':entry')}" for each in _NAME)
+
+
+class Mark(StrEnum):
+    """Whether a region may have stored an entry; see marks.py. No mark is the same as SENT."""
+
+    UNSENT = "unsent"  # certainly not
+    SENT = "sent"  # possibly, with its key
+    KEYLESS = "keyless"  # possibly, without its key, so it must never be sent again
 
 
 class Inaccessible(TallyringError):
@@ -44,7 +60,8 @@ class Outbox:
     """Queued entries, oldest first. Its methods block, and any thread may call them.
 
     Entries are durable when `put` returns. Any number of processes can add to one file, and the one
-    that has claimed it sends, so the entries keep their order.
+    that has claimed it sends, so the entries keep their order. Rejected entries are stored apart
+    from the queue, and do not count toward its limit.
 
     Raises:
         TallyringError: the file is locked or not an outbox.
@@ -52,6 +69,7 @@ class Outbox:
 
     def __init__(self, path: Path | None) -> None:
         self._path = path and path.absolute()
+        self.is_file = path is not None
         self._database: sqlite3.Connection | None = None
         self._checked = {self._path}
         self._sender = SenderLock(Path(f"{self._path}-lock")) if path else None
@@ -86,15 +104,52 @@ class Outbox:
             if last - first >= room and (size := _count(database)) > room:  # counting is slow
                 raise OutboxFull(f"outbox is full: {size} entries, limit {ENTRIES_MAX}")
             database.executemany("INSERT INTO entries (entry) VALUES (?)", rows)
+            numbered = enumerate(entries, _bounds(database)[1] - len(rows) + 1)
+            unsent = [number for number, entry in numbered if take_unsent(entry.key)]
+            _mark(database, unsent, Mark.UNSENT)
 
     def after(self, number: int, limit: int) -> list[tuple[int, Entry]]:
         """The next entries after a sequence number, with their numbers."""
         query = "SELECT number, entry FROM entries WHERE number > ? ORDER BY number LIMIT ?"
         with self._connected() as database:
             rows = database.execute(query, (number, limit)).fetchall()
-        # Clients up to 0.5.0 stored entries without these fields.
-        missing = {"board": None, "member": None}
-        return [(number, Entry(**missing | json.loads(text))) for number, text in rows]
+        return [(number, _decoded(text)) for number, text in rows]
+
+    def marks(self, numbers: Sequence[int]) -> dict[int, Mark]:
+        """The marks of the entries from the first to the last of these ascending numbers."""
+        query = "SELECT number, mark FROM marks WHERE number BETWEEN ? AND ?"
+        with self._connected() as database:
+            rows = database.execute(query, (numbers[0], numbers[-1]))
+            return {number: Mark(mark) for number, mark in rows}
+
+    def mark(self, numbers: Sequence[int], mark: Mark) -> None:
+        """Durably replace the marks of entries."""
+        with self._connected("written") as database:
+            _mark(database, numbers, mark)
+
+    def reject(self, errors: Mapping[int, Refused]) -> None:
+        """Move entries from the queue to the rejected ones. Memory keeps only the newest."""
+        move = "INSERT INTO rejected SELECT number, entry, ?, ? FROM entries WHERE number = ?"
+        rows = [(json.dumps(each.document), each.status, number) for number, each in errors.items()]
+        with self._connected("written") as database:
+            database.executemany(move, rows)
+            database.executemany("DELETE FROM entries WHERE number = ?", zip(errors))
+            if not self.is_file:
+                oldest = "SELECT number FROM rejected ORDER BY number DESC LIMIT -1 OFFSET ?"
+                database.execute(f"DELETE FROM rejected WHERE number IN ({oldest})", [ENTRIES_MAX])  # noqa: S608
+
+    def rejected(self, *, discard: bool) -> list[Rejection]:
+        """The rejected entries, oldest first. With `discard`, they are also removed."""
+        query = "SELECT number, entry, problem, status FROM rejected ORDER BY number"
+        with self._connected("written" if discard else "read") as database:
+            rows = database.execute(query).fetchall()
+            if discard and rows:
+                numbers = [(number,) for number, *_ in rows]
+                database.executemany("DELETE FROM rejected WHERE number = ?", numbers)
+        return [
+            Rejection(_decoded(entry), refusal(json.loads(problem), status))
+            for _, entry, problem, status in rows
+        ]
 
     def last_number(self) -> int:
         """The newest entry's sequence number, or 0 if the outbox is empty."""
@@ -226,6 +281,16 @@ def _connect(path: Path | None) -> sqlite3.Connection:
             if time.monotonic() > deadline:
                 raise TallyringError(f"cannot open outbox {path}: {error}") from error
             process.unpatched("time", "sleep")(0.01)
+
+
+def _decoded(text: str) -> Entry:
+    missing = {"board": None, "member": None}  # clients up to 0.5.0 stored entries without these
+    return Entry(**missing | json.loads(text))
+
+
+def _mark(database: sqlite3.Connection, numbers: Sequence[int], mark: Mark) -> None:
+    query = "INSERT OR REPLACE INTO marks SELECT number, ? FROM entries WHERE number = ?"
+    database.executemany(query, [(mark.value, number) for number in numbers])
 
 
 def _count(database: sqlite3.Connection) -> int:

@@ -25,7 +25,7 @@ from tallyring._outbox.delivery import Delivery, OnLate, OnRefused
 from tallyring.answers import Written
 from tallyring.arguments import with_ids
 from tallyring.entry import Clock
-from tallyring.errors import TallyringError
+from tallyring.errors import EntriesRejected, Rejection, TallyringError
 from tallyring.ids import Id
 
 PAGE = 1_000
@@ -129,9 +129,24 @@ class BaseClient:
 
         Raises:
             TimeoutError: `timeout_s` elapsed. By default there is no limit.
+            EntriesRejected: some entries cannot count, and `on_refused` did not receive them. An
+                outbox file keeps them, so every flush raises until `discard_rejected` is called.
+                Without a file, only one flush reports them.
         """
+        delivery = self._started()
         async with asyncio.timeout(timeout_s):
-            await self._started().flush()
+            await delivery.flush()
+        are_kept = self._outbox is not None
+        if rejected := await delivery.rejected(discard=not are_kept):
+            raise EntriesRejected(rejected, are_kept=are_kept)
+
+    async def rejected(self) -> list[Rejection]:
+        """List the queued entries that cannot count, each with its error, oldest first."""
+        return await self._started().rejected(discard=False)
+
+    async def discard_rejected(self) -> list[Rejection]:
+        """Remove the entries that `rejected` lists from the outbox, and return them."""
+        return await self._started().rejected(discard=True)
 
     async def close(self) -> None:
         """Flush for at most `timeout_s`, then close.

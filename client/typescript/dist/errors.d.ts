@@ -1,4 +1,4 @@
-// Made by `make typescript` from 88b836282afbb823
+// Made by `make typescript` from df11deebb6f285fe
 /** Error types, and which errors are retryable. */
 import type { Schemas } from "./types.js";
 export type Entry = Schemas["BoardEntry"];
@@ -32,6 +32,16 @@ export declare class Refused extends TallyringError {
     /** With `final_deleted` from `finalResults`, the windows that it skipped. */
     missed?: string[];
     constructor(problem: Partial<Schemas["Problem"]>, status: number, retryAfterMs: number);
+}
+/** A queued entry that cannot count, and the reason. */
+export type Rejection = {
+    entry: Entry;
+    error: Refused;
+};
+/** `flush` found queued entries that cannot count. All other entries were delivered. */
+export declare class EntriesRejected extends TallyringError {
+    readonly rejected: Rejection[];
+    constructor(rejected: Rejection[], areKept: boolean);
 }
 /** Whether the request may succeed later or in another region. */
 export declare function passes(error: unknown): boolean;

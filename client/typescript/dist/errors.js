@@ -1,4 +1,4 @@
-// Made by `make typescript` from 88b836282afbb823
+// Made by `make typescript` from df11deebb6f285fe
 /**
  * Errors of one agent, or temporary ones: another region or a later attempt may succeed. That holds
  * for every 5xx too, but a rejected entry of a batch has only a code and no status.
@@ -46,6 +46,16 @@ export class Refused extends TallyringError {
         this.status = status;
         this.retryAfterMs = retryAfterMs;
         this.code = problem.code ?? "";
+    }
+}
+/** `flush` found queued entries that cannot count. All other entries were delivered. */
+export class EntriesRejected extends TallyringError {
+    rejected;
+    constructor(rejected, areKept) {
+        const { entry, error } = rejected[0];
+        const kept = areKept ? "; they stay in the outbox until discardRejected() is called" : "";
+        super(`queued entries were rejected (${rejected.length})${kept}. The first is for board ${entry.board}: ${error.message}`);
+        this.rejected = rejected;
     }
 }
 /** Whether the request may succeed later or in another region. */

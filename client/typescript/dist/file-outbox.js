@@ -1,4 +1,4 @@
-// Made by `make typescript` from fc290d94becffa2d
+// Made by `make typescript` from 89df4c388d9be393
 var _a;
 /// <reference types="node" />
 /** A file outbox for Node. Processes can share it, and queued entries survive their restart. */
@@ -7,8 +7,8 @@ import { basename, dirname, resolve } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
 import { TallyringError } from "./errors.js";
 import { nowMs } from "./host/timer.js";
-import { ENTRIES_MAX, MemoryOutbox } from "./outbox/delivery.js";
 import { FileLock } from "./outbox/file-lock.js";
+import { ENTRIES_MAX, MemoryOutbox } from "./outbox/outbox.js";
 const LOCKED_MS = 15_000; // the longest wait for other processes' writes
 const SCAN_MS = 60_000; // between searches for abandoned outbox files
 const RETRY_MS = 10; // the longest pause between two attempts to lock
@@ -16,8 +16,9 @@ const RETRY_MS = 10; // the longest pause between two attempts to lock
 const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
 const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
 /**
- * The format has no header. Each line is a put, `[[number, entry], ...]`, or a removal,
- * `[number, ...]`. A line torn by a crash or a full disk is skipped, as its call never resolved.
+ * The format has no header. Each line is a put, `[[number, entry, mark], ...]`, or a removal,
+ * `[number, ...]`. A put of an existing number replaces its mark, which clients up to 0.10.0 omit and
+ * ignore. A line torn by a crash or a full disk is skipped, as its call never resolved.
  * Appends start with a newline, so the first line is either empty or a complete put.
  */
 function isOutbox(lines) {
@@ -37,7 +38,7 @@ export class FileOutbox extends MemoryOutbox {
     #file;
     #inode = -1n;
     #bytesRead = 0;
-    #lines = 0;
+    #partsRead = 0; // the rows and removals in the file
     #isClosed = false;
     #scanAtMs = -Infinity;
     #checked = new Set();
@@ -65,7 +66,7 @@ export class FileOutbox extends MemoryOutbox {
         return this.#reading(() => super.numbersLike(entry));
     }
     /** Concurrent calls share one lock and one sync. */
-    put(entries) {
+    put(entries, marks = []) {
         if (!this.#batch) {
             const puts = [];
             const seal = () => {
@@ -74,17 +75,28 @@ export class FileOutbox extends MemoryOutbox {
             };
             const stored = this.#changing(() => {
                 seal();
-                return this.#append(puts.flat().map((entry, index) => [this.newest + 1 + index, entry]));
+                return this.#append(puts.flat().map((marked, index) => [this.newest + 1 + index, ...marked]));
             });
             this.#batch = { puts, stored: stored.finally(seal) };
         }
-        this.#batch.puts.push(entries);
+        this.#batch.puts.push(entries.map((entry, index) => [entry, marks[index] ?? "sent"]));
         return this.#batch.stored;
+    }
+    mark(marks) {
+        return this.#changing(async () => {
+            await this.#append(this.marked(marks));
+            if (this.#isMostlyObsolete())
+                await this.#compact();
+        });
+    }
+    rejected() {
+        return this.#reading(() => super.rejected());
     }
     remove(numbers) {
         return this.#changing(async () => {
             await this.#append(numbers);
-            if (!this.waiting.size || this.#lines > this.waiting.size + ENTRIES_MAX)
+            const isEmpty = !this.waiting.size && !this.rejectedRows.size;
+            if (isEmpty || this.#isMostlyObsolete())
                 await this.#compact();
         });
     }
@@ -156,12 +168,12 @@ export class FileOutbox extends MemoryOutbox {
         await this.#file.read(buffer, 0, buffer.length, this.#bytesRead);
         const lines = linesOf(buffer);
         this.#bytesRead += buffer.lastIndexOf("\n") + 1; // the rest may still grow, so it is read again
-        this.#lines += lines.length - 1;
         for (const part of lines.flatMap(partsOf)) {
+            this.#partsRead += 1;
             if (typeof part === "number")
-                this.waiting.delete(part);
+                this.forget(part);
             else
-                this.waiting.set(...part);
+                this.store(part);
             this.newest = Math.max(this.newest, typeof part === "number" ? part : part[0]);
         }
     }
@@ -179,16 +191,20 @@ export class FileOutbox extends MemoryOutbox {
         this.#file = await open(this.#path, "a+", 0o600);
         await syncFolder(this.#path);
         const { ino, size } = await this.#file.stat({ bigint: true });
-        [this.#inode, this.#bytesRead, this.#lines] = [ino, 0, 0];
+        [this.#inode, this.#bytesRead, this.#partsRead] = [ino, 0, 0];
         this.waiting.clear();
+        this.rejectedRows.clear();
         return Number(size);
     }
-    /** Replace the file with its queued entries. A removal keeps the newest number in use. */
+    #isMostlyObsolete() {
+        return this.#partsRead > 2 * (this.waiting.size + this.rejectedRows.size) + ENTRIES_MAX;
+    }
+    /** Replace the file with its queued and rejected entries. A removal keeps the newest number in use. */
     async #compact() {
-        const [fresh, rows] = [`${this.#path}.new`, [...this.waiting]];
+        const [fresh, rows] = [`${this.#path}.new`, [...this.rejectedRows.values(), ...this.waiting.values()]];
         const file = await open(fresh, "w", 0o600);
         try {
-            const removal = this.waiting.has(this.newest) ? [] : [this.newest];
+            const removal = rows.some(([number]) => number === this.newest) ? [] : [this.newest];
             await file.writeFile(rows.length ? `${JSON.stringify(rows)}\n[${removal}]\n` : `\n[${removal}]\n`);
             await file.sync(); // Node ignores the option `flush` before 20.10
         }

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6b80154d03ec0028
+// Made by `make typescript` from 6496eb33823a5f66
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -23,9 +23,10 @@ export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Merged, Retracted } from "./methods/corrections.js";
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./methods/counters.js";
 export type { PeriodScore, Periods } from "./methods/counters.js";
-export type { OnLate, OnRefused, Outbox, Tally } from "./outbox/delivery.js";
-export type { Entry } from "./errors.js";
-export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
+export type { OnLate, OnRefused, Tally } from "./outbox/delivery.js";
+export type { Mark, Outbox } from "./outbox/outbox.js";
+export type { Entry, Rejection } from "./errors.js";
+export { BadCertificate, EntriesRejected, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
 export type { Fetch } from "./http/fetch-http.js";
 export type { Final, FinalPage, FinalRank, FinalReading, Finals, LateChanges } from "./methods/finals.js";
 export type { Review, Revision } from "./methods/finals.js";

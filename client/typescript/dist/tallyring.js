@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6b80154d03ec0028
+// Made by `make typescript` from 6496eb33823a5f66
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -17,7 +17,7 @@
  * groups form a chain from base.ts to boards.ts; each uses only `BaseClient`.
  */
 import { BoardMethods } from "./methods/boards.js";
-export { BadCertificate, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
+export { BadCertificate, EntriesRejected, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
 /**
  * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and
  * returns to the first when it recovers.

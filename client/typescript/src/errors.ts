@@ -55,6 +55,21 @@ export class Refused extends TallyringError {
   }
 }
 
+/** A queued entry that cannot count, and the reason. */
+export type Rejection = { entry: Entry; error: Refused };
+
+/** `flush` found queued entries that cannot count. All other entries were delivered. */
+export class EntriesRejected extends TallyringError {
+  constructor(
+    readonly rejected: Rejection[],
+    areKept: boolean,
+  ) {
+    const { entry, error } = rejected[0]!;
+    const kept = areKept ? "; they stay in the outbox until discardRejected() is called" : "";
+    super(`queued entries were rejected (${rejected.length})${kept}. The first is for board ${entry.board}: ${error.message}`);
+  }
+}
+
 /** Whether the request may succeed later or in another region. */
 export function passes(error: unknown): boolean {
   if (!(error instanceof Refused)) return error instanceof Unreachable;

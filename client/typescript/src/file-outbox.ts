@@ -5,8 +5,8 @@ import { basename, dirname, resolve } from "node:path";
 import { setTimeout as wait } from "node:timers/promises";
 import { type Entry, TallyringError } from "./errors.js";
 import { nowMs } from "./host/timer.js";
-import { ENTRIES_MAX, MemoryOutbox } from "./outbox/delivery.js";
 import { FileLock } from "./outbox/file-lock.js";
+import { ENTRIES_MAX, type Mark, MemoryOutbox, type Row } from "./outbox/outbox.js";
 
 const LOCKED_MS = 15_000; // the longest wait for other processes' writes
 const SCAN_MS = 60_000; // between searches for abandoned outbox files
@@ -17,8 +17,9 @@ const PUT_LINE = /^\[\[\d+,\{.*("member":|"at":.*"key":|"key":.*"at":)/s;
 const REMOVAL_OR_TORN_LINE = /^(\[[\d,]*\]?|\[\[\d*(,(\{.*)?)?)?$/s;
 
 /**
- * The format has no header. Each line is a put, `[[number, entry], ...]`, or a removal,
- * `[number, ...]`. A line torn by a crash or a full disk is skipped, as its call never resolved.
+ * The format has no header. Each line is a put, `[[number, entry, mark], ...]`, or a removal,
+ * `[number, ...]`. A put of an existing number replaces its mark, which clients up to 0.10.0 omit and
+ * ignore. A line torn by a crash or a full disk is skipped, as its call never resolved.
  * Appends start with a newline, so the first line is either empty or a complete put.
  */
 function isOutbox(lines: string[]): boolean {
@@ -37,11 +38,11 @@ export class FileOutbox extends MemoryOutbox {
   #file: FileHandle | undefined;
   #inode = -1n;
   #bytesRead = 0;
-  #lines = 0;
+  #partsRead = 0; // the rows and removals in the file
   #isClosed = false;
   #scanAtMs = -Infinity;
   readonly #checked = new Set<string>();
-  #batch: { puts: Entry[][]; stored: Promise<void> } | undefined; // not yet written
+  #batch: { puts: [Entry, Mark][][]; stored: Promise<void> } | undefined; // not yet written
   #last: Promise<unknown> = Promise.resolve(); // one call runs at a time
 
   /** `path` must be on a local disk. */
@@ -56,7 +57,7 @@ export class FileOutbox extends MemoryOutbox {
     return this.#reading(() => super.size());
   }
 
-  override after(number: number, limit: number): Promise<[number, Entry][]> {
+  override after(number: number, limit: number): Promise<Row[]> {
     if (nowMs() >= this.#scanAtMs) {
       this.#scanAtMs = nowMs() + SCAN_MS;
       void this.#next(() => this.#reportAbandoned());
@@ -69,26 +70,38 @@ export class FileOutbox extends MemoryOutbox {
   }
 
   /** Concurrent calls share one lock and one sync. */
-  override put(entries: Entry[]): Promise<void> {
+  override put(entries: Entry[], marks: Mark[] = []): Promise<void> {
     if (!this.#batch) {
-      const puts: Entry[][] = [];
+      const puts: [Entry, Mark][][] = [];
       const seal = () => {
         if (this.#batch?.puts === puts) this.#batch = undefined;
       };
       const stored = this.#changing(() => {
         seal();
-        return this.#append(puts.flat().map((entry, index) => [this.newest + 1 + index, entry]));
+        return this.#append(puts.flat().map((marked, index) => [this.newest + 1 + index, ...marked]));
       });
       this.#batch = { puts, stored: stored.finally(seal) };
     }
-    this.#batch.puts.push(entries);
+    this.#batch.puts.push(entries.map((entry, index) => [entry, marks[index] ?? "sent"]));
     return this.#batch.stored;
+  }
+
+  override mark(marks: [number, Mark][]): Promise<void> {
+    return this.#changing(async () => {
+      await this.#append(this.marked(marks));
+      if (this.#isMostlyObsolete()) await this.#compact();
+    });
+  }
+
+  override rejected(): Promise<Row[]> {
+    return this.#reading(() => super.rejected());
   }
 
   override remove(numbers: number[]): Promise<void> {
     return this.#changing(async () => {
       await this.#append(numbers);
-      if (!this.waiting.size || this.#lines > this.waiting.size + ENTRIES_MAX) await this.#compact();
+      const isEmpty = !this.waiting.size && !this.rejectedRows.size;
+      if (isEmpty || this.#isMostlyObsolete()) await this.#compact();
     });
   }
 
@@ -162,10 +175,10 @@ export class FileOutbox extends MemoryOutbox {
     await this.#file!.read(buffer, 0, buffer.length, this.#bytesRead);
     const lines = linesOf(buffer);
     this.#bytesRead += buffer.lastIndexOf("\n") + 1; // the rest may still grow, so it is read again
-    this.#lines += lines.length - 1;
     for (const part of lines.flatMap(partsOf)) {
-      if (typeof part === "number") this.waiting.delete(part);
-      else this.waiting.set(...part);
+      this.#partsRead += 1;
+      if (typeof part === "number") this.forget(part);
+      else this.store(part);
       this.newest = Math.max(this.newest, typeof part === "number" ? part : part[0]);
     }
   }
@@ -185,17 +198,22 @@ export class FileOutbox extends MemoryOutbox {
     this.#file = await open(this.#path, "a+", 0o600);
     await syncFolder(this.#path);
     const { ino, size } = await this.#file.stat({ bigint: true });
-    [this.#inode, this.#bytesRead, this.#lines] = [ino, 0, 0];
+    [this.#inode, this.#bytesRead, this.#partsRead] = [ino, 0, 0];
     this.waiting.clear();
+    this.rejectedRows.clear();
     return Number(size);
   }
 
-  /** Replace the file with its queued entries. A removal keeps the newest number in use. */
+  #isMostlyObsolete(): boolean {
+    return this.#partsRead > 2 * (this.waiting.size + this.rejectedRows.size) + ENTRIES_MAX;
+  }
+
+  /** Replace the file with its queued and rejected entries. A removal keeps the newest number in use. */
   async #compact(): Promise<void> {
-    const [fresh, rows] = [`${this.#path}.new`, [...this.waiting]];
+    const [fresh, rows] = [`${this.#path}.new`, [...this.rejectedRows.values(), ...this.waiting.values()]];
     const file = await open(fresh, "w", 0o600);
     try {
-      const removal = this.waiting.has(this.newest) ? [] : [this.newest];
+      const removal = rows.some(([number]) => number === this.newest) ? [] : [this.newest];
       await file.writeFile(rows.length ? `${JSON.stringify(rows)}\n[${removal}]\n` : `\n[${removal}]\n`);
       await file.sync(); // Node ignores the option `flush` before 20.10
     } finally {
@@ -222,7 +240,7 @@ function linesOf(content: Buffer): string[] {
   return content.toString().replaceAll("\0", "").split("\n"); // a power loss can leave zeros
 }
 
-function partsOf(line: string): (number | [number, Entry])[] {
+function partsOf(line: string): (number | Row)[] {
   try {
     return line ? JSON.parse(line) : [];
   } catch {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client } from "tallyring-client";
-import { MemoryOutbox } from "../dist/outbox/delivery.js";
+import { MemoryOutbox } from "../dist/outbox/outbox.js";
 
 const [connected, alone, closed] = process.argv.slice(2);
 const replicated = { ack: "replicated" };

@@ -8,7 +8,7 @@ import { FileOutbox } from "tallyring-client/file-outbox";
 const [url, folder] = process.argv.slice(2);
 const malformed = { code: "malformed" };
 // Every other method is called, and each of its parameters needs a sample.
-const SKIPPED = `constructor start close flush request started requestWithRegion itemsByCursor itemsByOffset
+const SKIPPED = `constructor start close flush rejected discardRejected request started requestWithRegion itemsByCursor itemsByOffset
   sendOrQueue writeAfter identified importer sendLater forPlayer create define update finals finalPages finalResults
   finalTop readRanks revise approve lateChanges take restore`.split(/\s+/);
 

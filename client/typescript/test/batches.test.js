@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client } from "tallyring-client";
-import { MemoryOutbox } from "../dist/outbox/delivery.js";
+import { MemoryOutbox } from "../dist/outbox/outbox.js";
 
 const [eu, us, halfDown, closed, members] = process.argv.slice(2);
 const pairs = JSON.parse(members);

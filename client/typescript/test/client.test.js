@@ -12,7 +12,8 @@ import { test } from "node:test";
 import { Worker } from "node:worker_threads";
 import { Client, Refused, TallyringError, Unreachable } from "tallyring-client";
 import { DefaultTimes } from "../dist/default-times.js";
-import { MemoryOutbox, made } from "../dist/outbox/delivery.js";
+import { made } from "../dist/outbox/delivery.js";
+import { MemoryOutbox } from "../dist/outbox/outbox.js";
 import { FileOutbox } from "tallyring-client/file-outbox";
 
 const [eu, us, lossy, closed] = process.argv.slice(2);
@@ -205,8 +206,8 @@ test("an unlike waits for a like that is refused for now", async () => {
 
 test("an outbox that can't be written has no entry sent twice", async () => {
   const sent = [];
-  const url = await region((request) => {
-    sent.push(request.method);
+  const url = await region(async (request) => {
+    if ((await json(request)).entries?.length !== 0) sent.push(request.method);
     return [200, { entries: [{}] }];
   });
   const outbox = new MemoryOutbox();
@@ -226,6 +227,19 @@ test("an outbox that can't be written has no entry sent twice", async () => {
   outbox.put = () => Promise.reject(new Error("the disk is full"));
   await assert.rejects(full.sendLater({ board: "b", member: "ann", score: 1 }), TallyringError);
   await full.close();
+});
+
+test("an application's outbox without marks keeps rejected entries too", async () => {
+  await game.create("strict", { rule: "sum", grow_only: true });
+  const outbox = Object.assign(new MemoryOutbox(), { mark: undefined, rejected: undefined });
+  const client = new Client(eu, { ...patient, outbox });
+  await client.sendLater({ board: "strict", member: "ann", add: -1 }, { board: "strict", member: "bob", add: 1 });
+  await assert.rejects(client.flush(), ({ rejected: [{ error }] }) => error.code === "grow_only");
+  assert.equal(await outbox.size(), 1);
+  assert.deepEqual((await client.discardRejected()).map(({ entry }) => entry.member), ["ann"]);
+  await client.flush();
+  assert.equal(await outbox.size(), 0);
+  await client.close();
 });
 
 test("a flush does not wait for what comes later", async () => {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, Overloaded, Unreachable } from "tallyring-client";
-import { MemoryOutbox } from "../dist/outbox/delivery.js";
+import { MemoryOutbox } from "../dist/outbox/outbox.js";
 import { Lane } from "../dist/http/lanes.js";
 
 const COST_MS = 10; // of the client's CPU time per request

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client } from "tallyring-client";
-import { MemoryOutbox } from "../dist/outbox/delivery.js";
+import { MemoryOutbox } from "../dist/outbox/outbox.js";
 
 const [url, rankless, closed] = process.argv.slice(2);
 const patient = { timeoutMs: 60_000, afterMs: 30_000 };

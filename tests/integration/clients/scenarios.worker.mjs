@@ -1,7 +1,7 @@
 // The Worker of test_serverless.py. A request's path names a scenario, and its query a counter.
 import { env } from "cloudflare:workers";
 import { Client } from "tallyring-client";
-import { MemoryOutbox } from "./outbox/delivery.js";
+import { MemoryOutbox } from "./outbox/outbox.js";
 
 const game = new Client(env.REGIONS);
 const outbox = Object.assign(new MemoryOutbox(), { claimSending: async () => true });

@@ -309,7 +309,7 @@ async def test_what_is_refused_for_good_is_handed_back_and_the_rest_counts(api: 
         old = int(time.time() * 1000) - 2 * HOURS_MS
         await game.send_later(
             Entry("back", "ann", add=1),
-            Entry("back", "late", add=1, at=old),
+            Entry("back", "late", add=1, at=old, key="order-77"),
             Entry("back", "minus", add=-1),
             Entry("back", "gone", add=1),
             Entry("back", "text", add="1"),  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-// Made by `make typescript` from d8054aef553f75ab
+// Made by `make typescript` from 4d7e017abd160d49
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused } from "../errors.js";
 import { type Guard, type Transport } from "../http/transport.js";
@@ -9,22 +9,29 @@ type Receipt = {
     response: Pick<WriteAnswer, "entries" | "position" | "refused">;
     region: string;
 };
+type QueuedResult = Schemas["EntryAnswer"] | Refused;
 /** The result of a write of several entries. Pass it as `after` like any other write. */
 export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "queued"> & {
     entries: Written<S>[];
 };
-/** The progress of one write. With shards, an agent can accept only some of its entries. */
+/** The progress of one write. Each member's entries are accepted or rejected together. */
 export declare class PendingWrite {
     #private;
     rank: boolean | string;
+    /** No attempt has stored anything. */
+    isDefinite: boolean;
     /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
     constructor(entries: Entry[], rank?: boolean | string);
     get isSingle(): boolean;
-    /** The entries that no region has acknowledged. */
+    /** The entries that no region has accepted or permanently rejected. */
     get pending(): Entry[];
+    /** The pending and the rejected entries. */
+    get unaccepted(): Entry[];
+    /** Stop sending the entries of the members that the error of `sent` blames. False if it blames none. */
+    reject(error: Refused, sent: Entry[]): boolean;
     /** Record the response to a request with the pending entries. */
     accept({ response: { entries, position }, region }: Receipt): void;
-    /** The outcome, in which pending entries are reported as queued. */
+    /** The outcome, in which pending entries are reported as queued. Throws if some members were rejected. */
     result(): WrittenEntries<any>;
 }
 /** Sends entries, without their keys on `trend` boards, which reject them. */
@@ -33,11 +40,17 @@ export declare class Sender {
     readonly mayMerge: () => boolean;
     readonly retryRateLimited: boolean;
     constructor(transport: Transport, mayMerge: () => boolean, retryRateLimited?: boolean);
-    /** Send the pending entries until none is left, or throw why that failed. */
+    /**
+     * Send the pending entries until none is left, or throw why that failed. If only some members' entries
+     * are rejected, the others are sent again without them, and `write.result` throws the error.
+     */
     send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void>;
     /** Send the writes that are waiting for others. */
     release(): void;
-    /** Send entries from the outbox. Each is accepted or rejected independently. */
-    sendQueued(entries: Entry[], guard: Guard): Promise<(Schemas["EntryAnswer"] | Refused)[]>;
+    /**
+     * Send entries from the outbox. Each is accepted or rejected independently. An error's `definite` covers
+     * all attempts. `withoutKeys` omits the keys, and therefore stops after an attempt with unknown outcome.
+     */
+    sendQueued(entries: Entry[], guard: Guard, withoutKeys?: boolean): Promise<QueuedResult[]>;
 }
 export {};

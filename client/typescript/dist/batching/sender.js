@@ -1,8 +1,9 @@
-// Made by `make typescript` from d8054aef553f75ab
+// Made by `make typescript` from 4d7e017abd160d49
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
 import { nowMs } from "../host/timer.js";
 import { path } from "../http/transport.js";
+import { takeUnsent, unsentEntries } from "../keys.js";
 import { Batcher } from "./batcher.js";
 import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
 import { rankQuery } from "./write-ranks.js";
@@ -10,13 +11,19 @@ const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
 const BOARDS_MAX = 10_000; // the most keyless boards to remember
 const HOLD_MS = 20; // the longest that a write waits to be merged with others
 const ENTRIES_PATH = "/v1/entries";
-/** The progress of one write. With shards, an agent can accept only some of its entries. */
+const BOARD_CODES = ["unknown_board", "board_retired", "forbidden"]; // an error lists only one such entry
+/** The progress of one write. Each member's entries are accepted or rejected together. */
 export class PendingWrite {
     rank;
     #entries;
     #accepted = new Map();
     #positions = [];
+    #rejectedMembers = new Set();
+    #problems = []; // of all rejections
+    #rejection; // the first
     #region = "";
+    /** No attempt has stored anything. */
+    isDefinite = true;
     /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
     constructor(entries, rank = false) {
         this.rank = rank;
@@ -25,9 +32,33 @@ export class PendingWrite {
     get isSingle() {
         return this.#entries.length === 1;
     }
-    /** The entries that no region has acknowledged. */
+    /** The entries that no region has accepted or permanently rejected. */
     get pending() {
+        return this.#entries.filter((entry) => !this.#accepted.has(entry) && !this.#rejectedMembers.has(entry.member));
+    }
+    /** The pending and the rejected entries. */
+    get unaccepted() {
         return this.#entries.filter((entry) => !this.#accepted.has(entry));
+    }
+    /** Stop sending the entries of the members that the error of `sent` blames. False if it blames none. */
+    reject(error, sent) {
+        const only = sent.length === 1 ? [{ index: 0, code: error.code, detail: error.problem.detail }] : [];
+        const problems = (error.problem.errors ?? only).filter((each) => each.code === error.code || !(each.code === "no_keys" || passes(refusal(each))));
+        if (!problems.length)
+            return false;
+        const boards = new Set();
+        for (const problem of problems) {
+            const entry = sent[problem.index];
+            this.#rejectedMembers.add(entry.member);
+            if (BOARD_CODES.includes(problem.code))
+                boards.add(entry.board);
+            this.#problems.push({ ...problem, index: this.#entries.indexOf(entry) });
+        }
+        for (const { board, member } of this.pending)
+            if (boards.has(board))
+                this.#rejectedMembers.add(member);
+        this.#rejection ??= error;
+        return true;
     }
     /** Record the response to a request with the pending entries. */
     accept({ response: { entries, position }, region }) {
@@ -38,9 +69,16 @@ export class PendingWrite {
         }
         this.#positions.push(position);
         this.#region = region;
+        this.isDefinite = false;
     }
-    /** The outcome, in which pending entries are reported as queued. */
+    /** The outcome, in which pending entries are reported as queued. Throws if some members were rejected. */
     result() {
+        if (this.#rejection) {
+            const entries = this.unaccepted.filter(({ member }) => this.#rejectedMembers.has(member));
+            const definite = this.isDefinite && !this.pending.length;
+            Object.assign(this.#rejection.problem, { definite, errors: this.#problems });
+            throw Object.assign(this.#rejection, { entries, entry: entries[0] });
+        }
         const entries = this.#entries.map((entry) => this.#accepted.get(entry) ?? { member: entry.member, score: {}, queued: true });
         if (this.pending.length)
             return { entries, queued: true };
@@ -61,11 +99,14 @@ export class Sender {
         this.retryRateLimited = retryRateLimited;
         this.#transport = transport;
     }
-    /** Send the pending entries until none is left, or throw why that failed. */
+    /**
+     * Send the pending entries until none is left, or throw why that failed. If only some members' entries
+     * are rejected, the others are sent again without them, and `write.result` throws the error.
+     */
     async send(write, waitMaxMs, ack) {
+        const unsent = write.pending.filter(takeUnsent);
         const options = { waitMaxMs, writes: true, retryRateLimited: this.retryRateLimited };
         let call = this.#transport.call(options);
-        let isDefinite = true; // no attempt has stored anything
         for (let entries = write.pending; entries.length; entries = write.pending) {
             const documents = entries.map((entry) => this.#document(entry));
             // After `not_replicated`, a retry without a key would certainly count twice.
@@ -77,55 +118,110 @@ export class Sender {
                 const { position, refused } = receipt.response;
                 this.#shardCount = shardCount(position);
                 write.accept(receipt);
-                isDefinite = false;
                 if (refused?.length)
                     call.failed(call.region, decisive(refused));
             }
             catch (error) {
-                if (error instanceof Unreachable)
-                    error.definite &&= isDefinite;
-                if (!(error instanceof Refused))
+                if (!(error instanceof Refused || error instanceof Unreachable))
                     throw error;
-                error.problem.definite = isDefinite &&= error.problem.definite === true;
-                if (!this.#dropsKeys(entries, error))
+                const isDefinite = error instanceof Refused ? error.problem.definite === true : error.definite;
+                const mayResend = call.repeatable || isDefinite;
+                write.isDefinite &&= isDefinite;
+                (error instanceof Refused ? error.problem : error).definite = write.isDefinite;
+                if (error instanceof Refused && error.code === "unknown_board" && mayResend && call.seekBoard(error))
+                    continue;
+                if (!(error instanceof Refused && this.#adapt(write, entries, error, mayResend))) {
+                    if (write.isDefinite)
+                        for (const entry of unsent)
+                            unsentEntries.add(entry);
                     throw error;
+                }
                 // The old call would throw this error again at its deadline.
                 call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
             }
         }
+    }
+    /** Change a write so that its next request avoids an error. False if that is impossible. */
+    #adapt(write, sent, error, mayResend) {
+        if (this.#dropsKeys(sent, error))
+            return true;
+        const isFinal = error.code === "rate_limited" ? !this.retryRateLimited : !passes(error);
+        return !write.isSingle && mayResend && isFinal && write.reject(error, sent);
     }
     /** Send the writes that are waiting for others. */
     release() {
         for (const batcher of this.#batchers.values())
             batcher.release();
     }
-    /** Send entries from the outbox. Each is accepted or rejected independently. */
-    async sendQueued(entries, guard) {
-        const documents = entries.map((entry) => this.#document(entry));
-        const options = { body: { entries: documents }, query: { partial: "true" }, kind: "outbox" };
+    /**
+     * Send entries from the outbox. Each is accepted or rejected independently. An error's `definite` covers
+     * all attempts. `withoutKeys` omits the keys, and therefore stops after an attempt with unknown outcome.
+     */
+    async sendQueued(entries, guard, withoutKeys = false) {
+        const call = this.#transport.call({ writes: true, repeatable: !withoutKeys });
+        let results;
         try {
-            const call = this.#transport.call({ writes: true });
-            const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);
-            const refused = new Map(answer.refused?.map((its) => [its.index, its]));
-            return entries.map((entry, index) => {
-                const problem = refused.get(index);
-                if (!problem)
-                    return answer.entries[index];
-                const isResent = problem.code === "no_keys" && this.#dropsKey(entry); // by the next pass
-                return refusal(isResent ? { code: "not_counted" } : problem);
-            });
+            results = await this.#postQueued(call, entries, guard);
+            await this.#seekBoards(call, entries, results, guard);
         }
         catch (error) {
             if (!(error instanceof Refused) || !["malformed", "too_large"].includes(error.code))
                 throw error;
-            if (entries.length === 1)
+            if (entries.length <= 1)
                 return [error]; // one entry can invalidate the whole request
-            const half = entries.length >> 1;
-            return [
-                ...(await this.sendQueued(entries.slice(0, half), guard)),
-                ...(await this.sendQueued(entries.slice(half), guard)),
-            ];
+            results = await this.#sendHalves(entries, guard, withoutKeys);
         }
+        for (const result of results)
+            if (result instanceof Refused && !call.isDefinite)
+                result.problem.definite = false;
+        return results;
+    }
+    async #sendHalves(entries, guard, withoutKeys) {
+        const half = entries.length >> 1;
+        try {
+            const first = await this.sendQueued(entries.slice(0, half), guard, withoutKeys);
+            return [...first, ...(await this.sendQueued(entries.slice(half), guard, withoutKeys))];
+        }
+        catch (error) {
+            // The first half may have been stored.
+            if (error instanceof Refused)
+                error.problem.definite = false;
+            if (error instanceof Unreachable)
+                error.definite = false;
+            throw error;
+        }
+    }
+    /** Send the entries of unknown boards to the other regions, and replace their results. */
+    async #seekBoards(call, entries, results, guard) {
+        call.waitMaxMs = 0; // the other queued entries must not wait for an unreachable region
+        for (;;) {
+            const unknown = [...results.entries()].filter((each) => each[1] instanceof Refused && each[1].code === "unknown_board");
+            if (!unknown.length || !call.seekBoard(unknown[0][1]))
+                return;
+            try {
+                const outcomes = await this.#postQueued(call, unknown.map(([index]) => entries[index]), guard);
+                for (const [position, [index]] of unknown.entries())
+                    results[index] = outcomes[position];
+            }
+            catch {
+                for (const [index, { problem }] of unknown)
+                    results[index] = refusal({ ...problem, status: 503 }); // temporary
+                return;
+            }
+        }
+    }
+    async #postQueued(call, entries, guard) {
+        const documents = entries.map((entry) => (call.repeatable ? this.#document(entry) : withoutKey(entry)));
+        const options = { body: { entries: documents }, query: { partial: "true" }, kind: "outbox" };
+        const answer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);
+        const refused = new Map(answer.refused?.map((its) => [its.index, its]));
+        return entries.map((entry, index) => {
+            const problem = refused.get(index);
+            if (!problem)
+                return answer.entries[index];
+            const isResent = problem.code === "no_keys" && this.#dropsKey(entry); // by the next pass
+            return refusal(isResent ? { code: "not_counted" } : problem);
+        });
     }
     /** Only members of one shard are merged, so each gets that shard's position and waits for no other. */
     #merge(call, document) {
@@ -166,10 +262,7 @@ export class Sender {
     }
     #document(entry) {
         const isKeyless = nowMs() < (this.#keylessUntil.get(entry.board) ?? -Infinity);
-        if (entry.add === undefined || !isKeyless)
-            return entry;
-        const { key, ...rest } = entry;
-        return rest;
+        return entry.add !== undefined && isKeyless ? withoutKey(entry) : entry;
     }
     /** Apply `#dropsKey` to the entries that a `no_keys` error names. */
     #dropsKeys(entries, { code, problem }) {
@@ -187,6 +280,9 @@ export class Sender {
         this.#keylessUntil.set(entry.board, nowMs() + KEYLESS_MS);
         return true;
     }
+}
+function withoutKey({ key, ...rest }) {
+    return rest;
 }
 /** A batch can be sent again only if it has keys, and likes must keep their order. */
 function isMergeable(document) {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0dd400124b283292
+// Made by `make typescript` from b360c41413b1ddcd
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { type TallyringError, Unreachable } from "../errors.js";
 import type { Abort } from "../host/abort.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 0dd400124b283292
+// Made by `make typescript` from b360c41413b1ddcd
 /** One HTTP exchange, with an agent or with a proxy in front of it. */
 import { BadCertificate, Refused, Unreachable } from "../errors.js";
 const REDIRECTS_MAX = 20;
@@ -20,6 +20,16 @@ export function isSuccess(reply) {
 /** Explain a failed request. `fetch` itself says only "fetch failed". */
 export function unreachable(url, cause) {
     const reason = cause?.cause ?? cause;
+    const error = explained(url, reason, cause);
+    // A host with several addresses has one error for each.
+    const reasons = reason?.errors?.length ? reason.errors : [reason];
+    error.definite = error instanceof BadCertificate || reasons.every(isBeforeConnection);
+    return error;
+}
+function isBeforeConnection(reason) {
+    return ["connect", "getaddrinfo"].includes(reason?.syscall) || reason?.code === "UND_ERR_CONNECT_TIMEOUT";
+}
+function explained(url, reason, cause) {
     for (const [code, text] of CERTIFICATE_CAUSES)
         if (code.test(reason?.code))
             return new BadCertificate(`the TLS certificate of ${url} ${text} (${reason})`, { cause });

@@ -1,4 +1,4 @@
-// Made by `make typescript` from e0683b4b2a4bfd61
+// Made by `make typescript` from da0375482f89b589
 import type { Http, Reply } from "./exchange.js";
 /** Like `Http`, and its replies list all their headers. */
 export type NodeHttp = (...request: Parameters<Http>) => Promise<Reply & {

@@ -1,4 +1,4 @@
-// Made by `make typescript` from e0683b4b2a4bfd61
+// Made by `make typescript` from da0375482f89b589
 /** As in Node's `fetch`: idle connections close before the 5 s after which many servers drop them. */
 const POOL_OPTIONS = { keepAlive: true, timeout: 4_000 };
 const CLOSED_CODES = ["ECONNRESET", "EPIPE"];
@@ -38,8 +38,9 @@ export function nodeHttp(modules, trustedCa) {
         if (isSecure && trustedCa)
             options.ca = trustedCa();
         abort.listen((reason) => {
+            const isConnecting = outgoing.socket?.connecting; // then nothing was sent
             outgoing.destroy(reason);
-            reject(reason);
+            reject(isConnecting ? Object.assign(new Error("no connection in time"), { syscall: "connect" }) : reason);
         });
         const outgoing = (isSecure ? https : http).request(options);
         let mayRepeat = repeatable === true;

@@ -1,6 +1,6 @@
-// Made by `make typescript` from 2047b74ce311bc1c
+// Made by `make typescript` from efa9467f85aa8b3a
 /** Decides where each attempt of a call goes, and when. */
-import { type TallyringError } from "../errors.js";
+import { Refused, type TallyringError } from "../errors.js";
 export declare const ELSEWHERE_MS = 50;
 /** Reads that may wait for the agent's Redis. Their failure says little about the region's other reads. */
 export type RedisRead = "ranks" | "lookup";
@@ -48,7 +48,7 @@ export declare class Call {
     #private;
     endsAt: number;
     repeatable: boolean;
-    readonly waitMaxMs: number;
+    waitMaxMs: number;
     readonly ranks: boolean;
     regions: Region[];
     /** The region of the last attempt. */
@@ -62,7 +62,7 @@ export declare class Call {
      */
     readonly reserveMs: number;
     /**
-     * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
+     * `endsAt`, `repeatable` and `waitMaxMs` may be changed between attempts. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
      */
     constructor(regions: Region[], endsAt: number, repeatable?: boolean, waitMaxMs?: number, ranks?: boolean, first?: string);
@@ -70,6 +70,10 @@ export declare class Call {
     forBatch(): Call;
     /** Take over from a batch that included this call, and may have stored it. */
     continueAfter(batch: Call): void;
+    /** Whether all failed attempts certainly stored nothing. */
+    get isDefinite(): boolean;
+    /** Exclude the last attempt's region, which lacks a board. False if it was the last one. */
+    seekBoard(error: Refused): boolean;
     /** An attempt's share of the remaining time, which leaves as much for each other available region. */
     shareMs(leftMs: number): number;
     /** How many regions, besides the last attempt's, could take this call now. */

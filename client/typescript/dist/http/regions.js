@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2047b74ce311bc1c
+// Made by `make typescript` from efa9467f85aa8b3a
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, isRegional, passes } from "../errors.js";
 import { nowMs, sleep } from "../host/timer.js";
@@ -124,7 +124,7 @@ export class Call {
      */
     reserveMs;
     /**
-     * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
+     * `endsAt`, `repeatable` and `waitMaxMs` may be changed between attempts. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
      */
     constructor(regions, endsAt, repeatable = true, waitMaxMs = Infinity, ranks = false, first) {
@@ -148,6 +148,20 @@ export class Call {
     /** Take over from a batch that included this call, and may have stored it. */
     continueAfter(batch) {
         this.#isDefinite &&= batch.#isDefinite;
+    }
+    /** Whether all failed attempts certainly stored nothing. */
+    get isDefinite() {
+        return this.#isDefinite;
+    }
+    /** Exclude the last attempt's region, which lacks a board. False if it was the last one. */
+    seekBoard(error) {
+        const others = this.regions.filter((each) => each !== this.region);
+        if (!others.length)
+            return false;
+        this.regions = others;
+        const text = `${error.problem.detail} (${this.region.url}), and the other regions failed recently`;
+        this.note(Object.assign(new Unreachable(text), { definite: true }));
+        return true;
     }
     #freeAt(region, now) {
         const isExempt = region.failedRead !== undefined && region.failedRead !== this.redisRead;
@@ -232,7 +246,7 @@ export class Call {
                 this.#untrusted.add(region); // nothing was sent
             else if (!this.repeatable)
                 throw error;
-            if (this.#untrusted.size === this.regions.length)
+            if (this.regions.every((each) => this.#untrusted.has(each)))
                 throw error;
             // The region's own back-off may have ended meanwhile.
             if (timedOut)

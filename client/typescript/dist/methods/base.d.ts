@@ -1,12 +1,14 @@
-// Made by `make typescript` from 021598b82673d9fc
+// Made by `make typescript` from 2029f2aba6c7e0f7
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { BatchedRanks } from "../batching/batched-ranks.js";
 import { Sender } from "../batching/sender.js";
 import { SharedPages } from "../batching/shared-pages.js";
+import { type Rejection } from "../errors.js";
 import type { Fetch } from "../http/fetch-http.js";
 import { type Options, type Query, Transport } from "../http/transport.js";
 import { type Id } from "../ids.js";
-import { Delivery, type OnLate, type OnRefused, type Outbox } from "../outbox/delivery.js";
+import { Delivery, type OnLate, type OnRefused } from "../outbox/delivery.js";
+import { type Outbox } from "../outbox/outbox.js";
 import type { Reading } from "../types.js";
 export declare const PAGE = 1000;
 /** Client options. */
@@ -18,7 +20,7 @@ export type Settings = {
     afterMs?: number;
     /** Queues writes while no region accepts them. Without it such writes throw. */
     outbox?: Outbox;
-    /** By default the entry is logged. */
+    /** Without it, a rejected entry stays in the outbox and `flush` throws. */
     onRefused?: OnRefused;
     /** A warning is always logged. A failed call is not repeated. */
     onLate?: OnLate;
@@ -62,8 +64,16 @@ export declare class BaseClient {
     /**
      * Wait until all tallied and queued entries have been sent. On a serverless host, call this in
      * every request that uses `tally` or `sendLater`.
+     *
+     * Throws `EntriesRejected` if some entries cannot count, and `onRefused` did not receive them. An
+     * outbox keeps them, so every flush throws until `discardRejected` is called. Without an outbox,
+     * only one flush reports them.
      */
     flush(timeoutMs?: number): Promise<void>;
+    /** List the queued entries that cannot count, each with its error, oldest first. */
+    rejected(): Promise<Rejection[]>;
+    /** Remove the entries that `rejected` lists from the outbox, and return them. */
+    discardRejected(): Promise<Rejection[]>;
     /**
      * Wait for the calls that have begun and flush, for about `timeoutMs` at most, then close. Unsent
      * entries stay in the outbox. Without one, they are passed to `onRefused`. This does not wait for

@@ -1,15 +1,16 @@
-// Made by `make typescript` from 021598b82673d9fc
+// Made by `make typescript` from 2029f2aba6c7e0f7
 /** What all methods share: options, connections, the outbox and the client's lifetime. */
 import { BatchedRanks } from "../batching/batched-ranks.js";
 import { Sender } from "../batching/sender.js";
 import { SharedPages } from "../batching/shared-pages.js";
-import { Refused, TallyringError } from "../errors.js";
+import { EntriesRejected, Refused, TallyringError } from "../errors.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
 import { nowMs } from "../host/timer.js";
 import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
 import { Transport, isWrite } from "../http/transport.js";
 import { withIds } from "../ids.js";
-import { Delivery, VolatileOutbox } from "../outbox/delivery.js";
+import { Delivery } from "../outbox/delivery.js";
+import { VolatileOutbox, withMarks } from "../outbox/outbox.js";
 import { RequestDelivery } from "../outbox/request-delivery.js";
 export const PAGE = 1_000;
 const CLOSE_GRACE_MS = 1_000; // lets a write that times out during `close` reach the outbox
@@ -24,7 +25,7 @@ export class BaseClient {
     sharedPages = new SharedPages();
     hasOutbox;
     constructor(urls, given = {}) {
-        const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
+        const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused, fetch } = given;
         const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
         this.transport = new Transport([urls].flat(), settings, () => this.started());
         // A host that drops one request's work would leave other requests' calls waiting forever.
@@ -35,7 +36,7 @@ export class BaseClient {
         this.hasOutbox = outbox !== undefined;
         const send = this.sender.sendQueued.bind(this.sender);
         const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;
-        this.delivery = new HostDelivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
+        this.delivery = new HostDelivery(withMarks(outbox ?? new VolatileOutbox()), send, onRefused, given.onLate);
         if (outbox)
             void this.delivery.start(); // an earlier process may have left entries
     }
@@ -68,9 +69,24 @@ export class BaseClient {
     /**
      * Wait until all tallied and queued entries have been sent. On a serverless host, call this in
      * every request that uses `tally` or `sendLater`.
+     *
+     * Throws `EntriesRejected` if some entries cannot count, and `onRefused` did not receive them. An
+     * outbox keeps them, so every flush throws until `discardRejected` is called. Without an outbox,
+     * only one flush reports them.
      */
-    flush(timeoutMs = Infinity) {
-        return this.delivery.flush(timeoutMs);
+    async flush(timeoutMs = Infinity) {
+        await this.delivery.flush(timeoutMs);
+        const rejected = await this.delivery.rejected({ discard: !this.hasOutbox });
+        if (rejected.length)
+            throw new EntriesRejected(rejected, this.hasOutbox);
+    }
+    /** List the queued entries that cannot count, each with its error, oldest first. */
+    async rejected() {
+        return this.started().rejected({ discard: false });
+    }
+    /** Remove the entries that `rejected` lists from the outbox, and return them. */
+    async discardRejected() {
+        return this.started().rejected({ discard: true });
     }
     /**
      * Wait for the calls that have begun and flush, for about `timeoutMs` at most, then close. Unsent
@@ -82,7 +98,7 @@ export class BaseClient {
         this.batchedRanks.release();
         const { activeCalls, timeoutMs } = this.transport;
         const endsAt = nowMs() + timeoutMs;
-        const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => { });
+        const flush = () => this.delivery.flush(Math.max(endsAt - nowMs(), 0)).catch(() => { });
         // The outbox does not wait for slow calls, and those may queue more entries for the last flush.
         if (activeCalls.count)
             await Promise.all([activeCalls.drain(timeoutMs + CLOSE_GRACE_MS), flush()]);
@@ -131,7 +147,4 @@ export async function nullIf(code, request) {
             return null;
         throw error;
     }
-}
-function log(entry, error) {
-    console.error(`entry dropped: ${error}`, entry);
 }

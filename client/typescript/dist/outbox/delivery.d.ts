@@ -1,9 +1,10 @@
-// Made by `make typescript` from fd9933b2f11bdeed
-import { type Entry, Refused, TallyringError } from "../errors.js";
+// Made by `make typescript` from 3cb07d679151f79c
+import { type Entry, type Rejection, TallyringError } from "../errors.js";
 import type { Guard } from "../http/transport.js";
 import { type Id, type WithIds } from "../ids.js";
 import type { Score, Written } from "../types.js";
-export declare const ENTRIES_MAX = 100000;
+import { type Send } from "./marks.js";
+import { type MarkedOutbox } from "./outbox.js";
 export declare const NAMES_MAX = 10000;
 export declare const TALLY_MS = 1000;
 export declare const POLL_MS = 100;
@@ -13,57 +14,6 @@ export type OnRefused = (entry: Entry, error: TallyringError) => void | Promise<
 export type OnLate = (entry: Entry, written: Written<Score> & {
     late: string[];
 }) => void | Promise<void>;
-/** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
-export interface Outbox {
-    /** The number of queued entries. */
-    size(): Promise<number>;
-    /** Append entries atomically. They must be durable when this resolves. */
-    put(entries: Entry[]): Promise<void>;
-    /** Up to `limit` entries after sequence number `number`. Numbers increase from 1. */
-    after(number: number, limit: number): Promise<[number, Entry][]>;
-    /** Remove entries that were accepted or passed to `onRefused`. */
-    remove(numbers: number[]): Promise<void>;
-    close(): Promise<void>;
-    /** The numbers of the entries with this one's board, member and actor. Avoids a scan per like. */
-    numbersLike?(entry: Entry): Promise<number[]>;
-    /** If processes share the outbox: become its only sender until `releaseClaim`, unless there is one. */
-    claimSending?(): Promise<boolean>;
-    /** False if another process has taken over the claim. Checked before each request. */
-    holdsClaim?(): Promise<boolean>;
-    releaseClaim?(): Promise<void>;
-}
-/** An in-memory outbox. */
-export declare class MemoryOutbox implements Outbox {
-    protected waiting: Map<number, {
-        member: string;
-        add?: import("../../api.js").components["schemas"]["EntryScore"] | null;
-        score?: import("../../api.js").components["schemas"]["EntryScore"] | null;
-        actor?: string | null;
-        present?: boolean | null;
-        at?: import("../../api.js").components["schemas"]["Timestamp"] | null;
-        key?: string | null;
-        data?: unknown;
-        groups?: {
-            [key: string]: string | null;
-        } | null;
-        skip_closed?: boolean | null;
-        undated?: boolean | null;
-        board: string;
-    }>;
-    protected newest: number;
-    size(): Promise<number>;
-    put(entries: Entry[]): Promise<void>;
-    after(number: number, limit: number): Promise<[number, Entry][]>;
-    numbersLike({ board, member, actor }: Entry): Promise<number[]>;
-    remove(numbers: number[]): Promise<void>;
-    close(): Promise<void>;
-}
-/** The queue of a client without an outbox. */
-export declare class VolatileOutbox extends MemoryOutbox {
-    put(entries: Entry[]): Promise<void>;
-    remove(numbers: number[]): Promise<void>;
-    close(): Promise<void>;
-}
 /** 32 random hexadecimal digits. */
 export declare function randomKey(): string;
 /** Validate an entry, and give it the time and key that it keeps across retries. */
@@ -98,17 +48,17 @@ export declare class Tally {
 }
 /**
  * Sends entries in the background, oldest first. One leaves the outbox when a region has counted
- * it, or when `onRefused` has returned.
+ * it, or when `onRefused` has returned. Without that callback, a rejected entry is kept apart, so that
+ * it does not block the others.
  */
 export declare class Delivery {
     #private;
-    readonly outbox: Outbox;
-    readonly send: (entries: Entry[], guard: Guard) => Promise<(Written<Score> | Refused)[]>;
-    readonly onRefused: OnRefused;
+    readonly outbox: MarkedOutbox;
+    readonly onRefused?: OnRefused | undefined;
     readonly onLate?: OnLate | undefined;
     readonly tally: Tally;
     closed: boolean;
-    constructor(outbox: Outbox, send: (entries: Entry[], guard: Guard) => Promise<(Written<Score> | Refused)[]>, onRefused: OnRefused, onLate?: OnLate | undefined);
+    constructor(outbox: MarkedOutbox, send: Send, onRefused?: OnRefused | undefined, onLate?: OnLate | undefined);
     /** Whether an entry has the board, member and actor of one that is queued. */
     wouldOvertake(entries: Entry[]): Promise<boolean>;
     /** Have entries sent. They are in the outbox once this resolves. */
@@ -117,6 +67,10 @@ export declare class Delivery {
     start(): Promise<void>;
     /** Wait until everything is sent that was tallied or put so far. */
     flush(timeoutMs: number): Promise<void>;
+    /** The entries that were rejected without `onRefused`. `discard` also removes them. */
+    rejected({ discard }: {
+        discard: boolean;
+    }): Promise<Rejection[]>;
     /** Resolves when the entries up to number `last` are sent. It may give up unless `isWaiting`. */
     protected sendThrough(last: number, _isWaiting: () => boolean): Promise<void>;
     /** End; what no region took is handed back, unless the outbox `keeps` it. */

@@ -1,14 +1,16 @@
-// Made by `make typescript` from fd9933b2f11bdeed
+// Made by `make typescript` from 3cb07d679151f79c
 /**
  * Sends what waits in the outbox and in the tallies, by the rules of the Python client:
  * client/tallyring/_outbox/delivery.py and tally.py.
  */
 import { defaultTimes } from "../default-times.js";
-import { OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "../errors.js";
+import { OutboxFull, Refused, TallyringError, Unreachable, invalid, passes, refusal } from "../errors.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
 import { nowMs, sleep } from "../host/timer.js";
 import { toId, withIds } from "../ids.js";
-export const ENTRIES_MAX = 100_000;
+import { takeUnsent, unsentEntries } from "../keys.js";
+import { MarkingSender } from "./marks.js";
+import { ENTRIES_MAX, unsaved } from "./outbox.js";
 export const NAMES_MAX = 10_000;
 const NUMERIC_FIELDS = ["add", "score", "at"];
 const DECIMALS_MAX = 6;
@@ -16,65 +18,7 @@ const BATCH = 1_000;
 export const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // before a temporary rejection is retried, and between checks of a shared outbox
 export const POLL_MS = 100; // between checks for new entries and other processes' progress
-const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
-/** The tallies, batches and queues that have entries only in memory. */
-const unsaved = new Set();
-// Pending work keeps Node running, except after `process.exit()` or an uncaught error.
-globalThis.process?.on?.("exit", () => {
-    const count = [...unsaved].reduce((sum, { size }) => sum + size, 0);
-    if (count)
-        console.error(`tallyring: ${count} unsent entries may be lost; await close() before exiting`);
-});
-/** An in-memory outbox. */
-export class MemoryOutbox {
-    waiting = new Map();
-    newest = 0;
-    async size() {
-        return this.waiting.size;
-    }
-    async put(entries) {
-        for (const entry of entries)
-            this.waiting.set(++this.newest, entry);
-    }
-    async after(number, limit) {
-        const rows = [];
-        for (const row of this.waiting) {
-            if (rows.length === limit)
-                break;
-            if (row[0] > number)
-                rows.push(row);
-        }
-        return rows;
-    }
-    async numbersLike({ board, member, actor }) {
-        const numbers = [];
-        this.waiting.forEach((each, number) => {
-            if (each.actor == actor && each.member == member && each.board === board)
-                numbers.push(number);
-        });
-        return numbers;
-    }
-    async remove(numbers) {
-        for (const number of numbers)
-            this.waiting.delete(number);
-    }
-    async close() { }
-}
-/** The queue of a client without an outbox. */
-export class VolatileOutbox extends MemoryOutbox {
-    put(entries) {
-        unsaved.add(this.waiting);
-        return super.put(entries);
-    }
-    async remove(numbers) {
-        await super.remove(numbers);
-        if (!this.waiting.size)
-            unsaved.delete(this.waiting);
-    }
-    async close() {
-        unsaved.delete(this.waiting);
-    }
-}
+const BOARD_ARRIVES_MS = 60_000; // an entry this recent is retried if no region knows its board
 /** 32 random hexadecimal digits. */
 export function randomKey() {
     // `randomUUID` is much faster, but browsers offer it only to pages from secure origins.
@@ -97,6 +41,8 @@ export function made(given) {
     if (given.key != null && given.at == null)
         entry.undated = true; // another call with this key is a retry
     entry.at ??= defaultTimes.next(entry);
+    if (given.key == null || unsentEntries.delete(given))
+        unsentEntries.add(entry);
     return entry;
 }
 /**
@@ -197,15 +143,17 @@ function* parts(rows) {
 }
 /**
  * Sends entries in the background, oldest first. One leaves the outbox when a region has counted
- * it, or when `onRefused` has returned.
+ * it, or when `onRefused` has returned. Without that callback, a rejected entry is kept apart, so that
+ * it does not block the others.
  */
 export class Delivery {
     outbox;
-    send;
     onRefused;
     onLate;
     tally = new Tally(() => this.tallyLater(), () => this.closed);
     closed = false;
+    #sender;
+    #lastWarning = "";
     #running;
     #wanted = false;
     #done = new Set(); // numbers of entries that are to be removed
@@ -214,9 +162,9 @@ export class Delivery {
     #watch;
     constructor(outbox, send, onRefused, onLate) {
         this.outbox = outbox;
-        this.send = send;
         this.onRefused = onRefused;
         this.onLate = onLate;
+        this.#sender = new MarkingSender(outbox, send);
         if (!outbox.claimSending || IS_REQUEST_SCOPED)
             return;
         this.#watch = setInterval(() => void this.start(), AGAIN_MS); // other processes may leave entries
@@ -241,11 +189,12 @@ export class Delivery {
     /** Have entries sent. They are in the outbox once this resolves. */
     async put(given) {
         const entries = JSON.parse(JSON.stringify(given)); // throws what can't be sent
+        const marks = given.map((entry) => (takeUnsent(entry) ? "unsent" : "sent"));
         const size = await this.outbox.size();
         if (size + entries.length > ENTRIES_MAX)
             throw new OutboxFull(`outbox is full: ${size} entries, limit ${ENTRIES_MAX}`);
         if (entries.length)
-            await this.outbox.put(entries).catch((cause) => {
+            await this.outbox.put(entries, marks).catch((cause) => {
                 if (cause instanceof TallyringError)
                     throw cause;
                 throw new TallyringError(`the outbox cannot be written: ${cause}`, { cause });
@@ -278,6 +227,15 @@ export class Delivery {
             clearTimeout(timer);
         }
     }
+    /** The entries that were rejected without `onRefused`. `discard` also removes them. */
+    async rejected({ discard }) {
+        if (this.closed)
+            return [];
+        const rows = (await this.outbox.rejected()).sort(([a], [b]) => a - b);
+        if (discard && rows.length)
+            await this.outbox.remove(rows.map(([number]) => number));
+        return rows.map(([, entry, problem]) => ({ entry, error: refusal(problem) }));
+    }
     /** Resolves when the entries up to number `last` are sent. It may give up unless `isWaiting`. */
     sendThrough(last, _isWaiting) {
         const sent = new Promise((resolve) => this.#flushes.push({ last, resolve }));
@@ -297,8 +255,13 @@ export class Delivery {
         const rest = this.tally.take();
         if (!keeps)
             rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
-        for (const entry of rest)
-            await this.#handBack(entry, new Unreachable("client closed before the entry was acknowledged"));
+        for (const entry of rest) {
+            const error = new Unreachable("client closed before the entry was acknowledged");
+            if (this.onRefused)
+                await this.#callOnRefused(entry, error);
+            else
+                console.error(`entry dropped: ${error}`, entry);
+        }
         await this.outbox.close();
     }
     tallyLater() {
@@ -412,14 +375,13 @@ export class Delivery {
      * Send entries in one request, and add the names of those that are to be sent again. An actor's
      * later word waits for the earlier one, which would else come last and stand.
      */
-    async #sendPart(part, again, guard) {
+    async #sendPart(part, again, guard, withoutKeys = false) {
         const ready = part.filter(([, entry]) => entry.actor == null || !again.has(nameOf(entry)));
         if (!ready.length)
             return;
-        const answers = await this.send(ready.map(([, entry]) => entry), guard);
+        const { results, expired } = await this.#sender.send(ready, guard, withoutKeys);
         const late = [];
-        for (const [index, [number, entry]] of ready.entries()) {
-            const answer = answers[index];
+        for (const [[number, entry], answer] of results) {
             if (answer instanceof Refused)
                 continue;
             this.#done.add(number);
@@ -438,16 +400,29 @@ export class Delivery {
         }
         if (this.closed)
             return; // `close` has handed them back, or left them to the next process
-        for (const [index, [number, entry]] of ready.entries()) {
-            const answer = answers[index];
+        const kept = [];
+        for (const [[number, entry], answer] of results) {
             if (!(answer instanceof Refused))
                 continue;
-            if (await this.#isRefused(entry, answer))
-                this.#done.add(number);
-            else
+            if (this.#isTemporary(entry, answer)) {
                 again.add(nameOf(entry));
+            }
+            else if (!this.onRefused) {
+                console.error(`queued entry rejected: ${answer}`, entry);
+                kept.push([number, { ...answer.problem, status: answer.status }]);
+            }
+            else if (await this.#callOnRefused(entry, answer)) {
+                this.#done.add(number);
+            }
+            else {
+                again.add(nameOf(entry));
+            }
         }
         await this.#removeDone();
+        if (kept.length)
+            await this.outbox.mark(kept);
+        if (expired.length && !this.closed)
+            await this.#sendPart(expired, again, guard, true);
     }
     /** Remove what is done from the outbox; it stays noted where that fails, as on a full disk. */
     async #removeDone() {
@@ -462,16 +437,21 @@ export class Delivery {
                 console.warn(`cannot remove sent entries from the outbox: ${error}`);
         }
     }
-    /** Whether an entry was refused for good, and its caller knows. */
-    async #isRefused(entry, error) {
-        const arrives = Number(entry.at) > Date.now() - BOARD_ARRIVES_MS;
-        if (passes(error) || (error.code === "unknown_board" && arrives))
+    #isTemporary(entry, error) {
+        if (error.code !== "unknown_board")
+            return passes(error);
+        const isRecent = Number(entry.at) > Date.now() - BOARD_ARRIVES_MS;
+        if (!isRecent && !passes(error))
             return false;
-        return this.#handBack(entry, error);
+        if (error.message !== this.#lastWarning)
+            console.warn(`retrying in case the board is new: ${error}`);
+        this.#lastWarning = error.message;
+        return true;
     }
-    async #handBack(entry, error) {
+    /** Returns false if the callback failed. */
+    async #callOnRefused(entry, error) {
         try {
-            await this.onRefused(entry, error);
+            await this.onRefused?.(entry, error);
             return true;
         }
         catch (failure) {

@@ -3,6 +3,7 @@ import { type Entry, Refused, Unreachable, passes, refusal } from "../errors.js"
 import { nowMs } from "../host/timer.js";
 import type { Call } from "../http/regions.js";
 import { type Guard, type Transport, path } from "../http/transport.js";
+import { takeUnsent, unsentEntries } from "../keys.js";
 import type { Schemas, Written } from "../types.js";
 import { Batcher, type PartOutcome } from "./batcher.js";
 import { SHARDS_MAX, shardCount, shardOf } from "./shards.js";
@@ -11,6 +12,7 @@ import { rankQuery } from "./write-ranks.js";
 type WriteAnswer = Schemas["WriteAnswer"];
 /** A successful response, and the URL of the region that sent it. */
 type Receipt = { response: Pick<WriteAnswer, "entries" | "position" | "refused">; region: string };
+type QueuedResult = Schemas["EntryAnswer"] | Refused;
 /** The result of a write of several entries. Pass it as `after` like any other write. */
 export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "queued"> & {
   entries: Written<S>[];
@@ -20,13 +22,19 @@ const KEYLESS_MS = 60_000; // how long to remember that a board rejects keys
 const BOARDS_MAX = 10_000; // the most keyless boards to remember
 const HOLD_MS = 20; // the longest that a write waits to be merged with others
 const ENTRIES_PATH = "/v1/entries";
+const BOARD_CODES = ["unknown_board", "board_retired", "forbidden"]; // an error lists only one such entry
 
-/** The progress of one write. With shards, an agent can accept only some of its entries. */
+/** The progress of one write. Each member's entries are accepted or rejected together. */
 export class PendingWrite {
   readonly #entries: Entry[];
   readonly #accepted = new Map<Entry, Written<any>>();
   readonly #positions: string[] = [];
+  readonly #rejectedMembers = new Set<string>();
+  readonly #problems: Schemas["EntryProblem"][] = []; // of all rejections
+  #rejection: Refused | undefined; // the first
   #region = "";
+  /** No attempt has stored anything. */
+  isDefinite = true;
 
   /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
   constructor(
@@ -40,9 +48,33 @@ export class PendingWrite {
     return this.#entries.length === 1;
   }
 
-  /** The entries that no region has acknowledged. */
+  /** The entries that no region has accepted or permanently rejected. */
   get pending(): Entry[] {
+    return this.#entries.filter((entry) => !this.#accepted.has(entry) && !this.#rejectedMembers.has(entry.member));
+  }
+
+  /** The pending and the rejected entries. */
+  get unaccepted(): Entry[] {
     return this.#entries.filter((entry) => !this.#accepted.has(entry));
+  }
+
+  /** Stop sending the entries of the members that the error of `sent` blames. False if it blames none. */
+  reject(error: Refused, sent: Entry[]): boolean {
+    const only = sent.length === 1 ? [{ index: 0, code: error.code, detail: error.problem.detail }] : [];
+    const problems = (error.problem.errors ?? (only as Schemas["EntryProblem"][])).filter(
+      (each) => each.code === error.code || !(each.code === "no_keys" || passes(refusal(each))),
+    );
+    if (!problems.length) return false;
+    const boards = new Set<string>();
+    for (const problem of problems) {
+      const entry = sent[problem.index]!;
+      this.#rejectedMembers.add(entry.member);
+      if (BOARD_CODES.includes(problem.code)) boards.add(entry.board);
+      this.#problems.push({ ...problem, index: this.#entries.indexOf(entry) });
+    }
+    for (const { board, member } of this.pending) if (boards.has(board)) this.#rejectedMembers.add(member);
+    this.#rejection ??= error;
+    return true;
   }
 
   /** Record the response to a request with the pending entries. */
@@ -53,10 +85,17 @@ export class PendingWrite {
     }
     this.#positions.push(position);
     this.#region = region;
+    this.isDefinite = false;
   }
 
-  /** The outcome, in which pending entries are reported as queued. */
+  /** The outcome, in which pending entries are reported as queued. Throws if some members were rejected. */
   result(): WrittenEntries<any> {
+    if (this.#rejection) {
+      const entries = this.unaccepted.filter(({ member }) => this.#rejectedMembers.has(member));
+      const definite = this.isDefinite && !this.pending.length;
+      Object.assign(this.#rejection.problem, { definite, errors: this.#problems });
+      throw Object.assign(this.#rejection, { entries, entry: entries[0] });
+    }
     const entries = this.#entries.map(
       (entry) => this.#accepted.get(entry) ?? { member: entry.member, score: {}, queued: true },
     );
@@ -81,11 +120,14 @@ export class Sender {
     this.#transport = transport;
   }
 
-  /** Send the pending entries until none is left, or throw why that failed. */
+  /**
+   * Send the pending entries until none is left, or throw why that failed. If only some members' entries
+   * are rejected, the others are sent again without them, and `write.result` throws the error.
+   */
   async send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void> {
+    const unsent = write.pending.filter(takeUnsent);
     const options = { waitMaxMs, writes: true, retryRateLimited: this.retryRateLimited };
     let call = this.#transport.call(options);
-    let isDefinite = true; // no attempt has stored anything
     for (let entries = write.pending; entries.length; entries = write.pending) {
       const documents = entries.map((entry) => this.#document(entry));
       // After `not_replicated`, a retry without a key would certainly count twice.
@@ -97,17 +139,29 @@ export class Sender {
         const { position, refused } = receipt.response;
         this.#shardCount = shardCount(position);
         write.accept(receipt);
-        isDefinite = false;
         if (refused?.length) call.failed(call.region, decisive(refused));
       } catch (error) {
-        if (error instanceof Unreachable) error.definite &&= isDefinite;
-        if (!(error instanceof Refused)) throw error;
-        error.problem.definite = isDefinite &&= error.problem.definite === true;
-        if (!this.#dropsKeys(entries, error)) throw error;
+        if (!(error instanceof Refused || error instanceof Unreachable)) throw error;
+        const isDefinite = error instanceof Refused ? error.problem.definite === true : error.definite;
+        const mayResend = call.repeatable || isDefinite;
+        write.isDefinite &&= isDefinite;
+        (error instanceof Refused ? error.problem : error).definite = write.isDefinite;
+        if (error instanceof Refused && error.code === "unknown_board" && mayResend && call.seekBoard(error)) continue;
+        if (!(error instanceof Refused && this.#adapt(write, entries, error, mayResend))) {
+          if (write.isDefinite) for (const entry of unsent) unsentEntries.add(entry);
+          throw error;
+        }
         // The old call would throw this error again at its deadline.
         call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
       }
     }
+  }
+
+  /** Change a write so that its next request avoids an error. False if that is impossible. */
+  #adapt(write: PendingWrite, sent: Entry[], error: Refused, mayResend: boolean): boolean {
+    if (this.#dropsKeys(sent, error)) return true;
+    const isFinal = error.code === "rate_limited" ? !this.retryRateLimited : !passes(error);
+    return !write.isSingle && mayResend && isFinal && write.reject(error, sent);
   }
 
   /** Send the writes that are waiting for others. */
@@ -115,30 +169,67 @@ export class Sender {
     for (const batcher of this.#batchers.values()) batcher.release();
   }
 
-  /** Send entries from the outbox. Each is accepted or rejected independently. */
-  async sendQueued(entries: Entry[], guard: Guard): Promise<(Schemas["EntryAnswer"] | Refused)[]> {
-    const documents = entries.map((entry) => this.#document(entry));
-    const options = { body: { entries: documents }, query: { partial: "true" }, kind: "outbox" as const };
+  /**
+   * Send entries from the outbox. Each is accepted or rejected independently. An error's `definite` covers
+   * all attempts. `withoutKeys` omits the keys, and therefore stops after an attempt with unknown outcome.
+   */
+  async sendQueued(entries: Entry[], guard: Guard, withoutKeys = false): Promise<QueuedResult[]> {
+    const call = this.#transport.call({ writes: true, repeatable: !withoutKeys });
+    let results: QueuedResult[];
     try {
-      const call = this.#transport.call({ writes: true });
-      const answer: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);
-      const refused = new Map(answer.refused?.map((its) => [its.index, its]));
-      return entries.map((entry, index) => {
-        const problem = refused.get(index);
-        if (!problem) return answer.entries[index]!;
-        const isResent = problem.code === "no_keys" && this.#dropsKey(entry); // by the next pass
-        return refusal(isResent ? { code: "not_counted" } : problem);
-      });
+      results = await this.#postQueued(call, entries, guard);
+      await this.#seekBoards(call, entries, results, guard);
     } catch (error) {
-      if (!(error instanceof Refused) || !["malformed", "too_large"].includes(error.code))
-        throw error;
-      if (entries.length === 1) return [error]; // one entry can invalidate the whole request
-      const half = entries.length >> 1;
-      return [
-        ...(await this.sendQueued(entries.slice(0, half), guard)),
-        ...(await this.sendQueued(entries.slice(half), guard)),
-      ];
+      if (!(error instanceof Refused) || !["malformed", "too_large"].includes(error.code)) throw error;
+      if (entries.length <= 1) return [error]; // one entry can invalidate the whole request
+      results = await this.#sendHalves(entries, guard, withoutKeys);
     }
+    for (const result of results) if (result instanceof Refused && !call.isDefinite) result.problem.definite = false;
+    return results;
+  }
+
+  async #sendHalves(entries: Entry[], guard: Guard, withoutKeys: boolean): Promise<QueuedResult[]> {
+    const half = entries.length >> 1;
+    try {
+      const first = await this.sendQueued(entries.slice(0, half), guard, withoutKeys);
+      return [...first, ...(await this.sendQueued(entries.slice(half), guard, withoutKeys))];
+    } catch (error) {
+      // The first half may have been stored.
+      if (error instanceof Refused) error.problem.definite = false;
+      if (error instanceof Unreachable) error.definite = false;
+      throw error;
+    }
+  }
+
+  /** Send the entries of unknown boards to the other regions, and replace their results. */
+  async #seekBoards(call: Call, entries: Entry[], results: QueuedResult[], guard: Guard): Promise<void> {
+    call.waitMaxMs = 0; // the other queued entries must not wait for an unreachable region
+    for (;;) {
+      const unknown = [...results.entries()].filter(
+        (each): each is [number, Refused] => each[1] instanceof Refused && each[1].code === "unknown_board",
+      );
+      if (!unknown.length || !call.seekBoard(unknown[0]![1])) return;
+      try {
+        const outcomes = await this.#postQueued(call, unknown.map(([index]) => entries[index]!), guard);
+        for (const [position, [index]] of unknown.entries()) results[index] = outcomes[position]!;
+      } catch {
+        for (const [index, { problem }] of unknown) results[index] = refusal({ ...problem, status: 503 }); // temporary
+        return;
+      }
+    }
+  }
+
+  async #postQueued(call: Call, entries: Entry[], guard: Guard): Promise<QueuedResult[]> {
+    const documents = entries.map((entry) => (call.repeatable ? this.#document(entry) : withoutKey(entry)));
+    const options = { body: { entries: documents }, query: { partial: "true" }, kind: "outbox" as const };
+    const answer: WriteAnswer = await this.#transport.answer(call, "POST", ENTRIES_PATH, options, guard);
+    const refused = new Map(answer.refused?.map((its) => [its.index, its]));
+    return entries.map((entry, index) => {
+      const problem = refused.get(index);
+      if (!problem) return answer.entries[index]!;
+      const isResent = problem.code === "no_keys" && this.#dropsKey(entry); // by the next pass
+      return refusal(isResent ? { code: "not_counted" } : problem);
+    });
   }
 
   /** Only members of one shard are merged, so each gets that shard's position and waits for no other. */
@@ -184,9 +275,7 @@ export class Sender {
 
   #document(entry: Entry): Entry {
     const isKeyless = nowMs() < (this.#keylessUntil.get(entry.board) ?? -Infinity);
-    if (entry.add === undefined || !isKeyless) return entry;
-    const { key, ...rest } = entry;
-    return rest;
+    return entry.add !== undefined && isKeyless ? withoutKey(entry) : entry;
   }
 
   /** Apply `#dropsKey` to the entries that a `no_keys` error names. */
@@ -203,6 +292,10 @@ export class Sender {
     this.#keylessUntil.set(entry.board, nowMs() + KEYLESS_MS);
     return true;
   }
+}
+
+function withoutKey({ key, ...rest }: Entry): Entry {
+  return rest;
 }
 
 /** A batch can be sent again only if it has keys, and likes must keep their order. */

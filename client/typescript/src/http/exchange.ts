@@ -51,6 +51,18 @@ export function isSuccess(reply: Reply): boolean {
 /** Explain a failed request. `fetch` itself says only "fetch failed". */
 export function unreachable(url: string, cause: any): Unreachable {
   const reason = cause?.cause ?? cause;
+  const error = explained(url, reason, cause);
+  // A host with several addresses has one error for each.
+  const reasons: any[] = reason?.errors?.length ? reason.errors : [reason];
+  error.definite = error instanceof BadCertificate || reasons.every(isBeforeConnection);
+  return error;
+}
+
+function isBeforeConnection(reason: any): boolean {
+  return ["connect", "getaddrinfo"].includes(reason?.syscall) || reason?.code === "UND_ERR_CONNECT_TIMEOUT";
+}
+
+function explained(url: string, reason: any, cause: unknown): Unreachable {
   for (const [code, text] of CERTIFICATE_CAUSES)
     if (code.test(reason?.code))
       return new BadCertificate(`the TLS certificate of ${url} ${text} (${reason})`, { cause });

@@ -55,8 +55,9 @@ export function nodeHttp(modules: any, trustedCa?: () => string): NodeHttp {
       // The agent keeps separate connections and TLS sessions for each value of `ca`.
       if (isSecure && trustedCa) options.ca = trustedCa();
       abort.listen((reason) => {
+        const isConnecting = outgoing.socket?.connecting; // then nothing was sent
         outgoing.destroy(reason as Error);
-        reject(reason);
+        reject(isConnecting ? Object.assign(new Error("no connection in time"), { syscall: "connect" }) : reason);
       });
       const outgoing = (isSecure ? https : http).request(options);
       let mayRepeat = repeatable === true;

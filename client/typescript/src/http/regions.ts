@@ -127,14 +127,14 @@ export class Call {
   readonly reserveMs: number;
 
   /**
-   * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
+   * `endsAt`, `repeatable` and `waitMaxMs` may be changed between attempts. `ranks`: whether it reads ranks.
    * `first`: the URL of the preferred region.
    */
   constructor(
     regions: Region[],
     public endsAt: number,
     public repeatable = true,
-    readonly waitMaxMs = Infinity,
+    public waitMaxMs = Infinity,
     readonly ranks = false,
     first?: string,
   ) {
@@ -156,6 +156,21 @@ export class Call {
   /** Take over from a batch that included this call, and may have stored it. */
   continueAfter(batch: Call): void {
     this.#isDefinite &&= batch.#isDefinite;
+  }
+
+  /** Whether all failed attempts certainly stored nothing. */
+  get isDefinite(): boolean {
+    return this.#isDefinite;
+  }
+
+  /** Exclude the last attempt's region, which lacks a board. False if it was the last one. */
+  seekBoard(error: Refused): boolean {
+    const others = this.regions.filter((each) => each !== this.region);
+    if (!others.length) return false;
+    this.regions = others;
+    const text = `${error.problem.detail} (${this.region.url}), and the other regions failed recently`;
+    this.note(Object.assign(new Unreachable(text), { definite: true }));
+    return true;
   }
 
   #freeAt(region: Region, now: number): number {
@@ -242,7 +257,7 @@ export class Call {
     if (!(error instanceof Refused)) {
       if (error instanceof BadCertificate) this.#untrusted.add(region); // nothing was sent
       else if (!this.repeatable) throw error;
-      if (this.#untrusted.size === this.regions.length) throw error;
+      if (this.regions.every((each) => this.#untrusted.has(each))) throw error;
       // The region's own back-off may have ended meanwhile.
       if (timedOut) this.#refusedUntil.set(region, now + ELSEWHERE_MS);
       region.failed(this.#began, timedOut, this.redisRead);

@@ -2,14 +2,15 @@
 import { BatchedRanks } from "../batching/batched-ranks.js";
 import { Sender } from "../batching/sender.js";
 import { SharedPages } from "../batching/shared-pages.js";
-import { type Entry, Refused, TallyringError } from "../errors.js";
+import { EntriesRejected, Refused, type Rejection, TallyringError } from "../errors.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
 import { nowMs } from "../host/timer.js";
 import type { Fetch } from "../http/fetch-http.js";
 import { chooseHttp, isFetchCustomized } from "../http/http-choice.js";
 import { type Options, type Query, Transport, isWrite } from "../http/transport.js";
 import { type Id, withIds } from "../ids.js";
-import { Delivery, type OnLate, type OnRefused, type Outbox, VolatileOutbox } from "../outbox/delivery.js";
+import { Delivery, type OnLate, type OnRefused } from "../outbox/delivery.js";
+import { type Outbox, VolatileOutbox, withMarks } from "../outbox/outbox.js";
 import { RequestDelivery } from "../outbox/request-delivery.js";
 import type { Reading } from "../types.js";
 
@@ -25,7 +26,7 @@ export type Settings = {
   afterMs?: number;
   /** Queues writes while no region accepts them. Without it such writes throw. */
   outbox?: Outbox;
-  /** By default the entry is logged. */
+  /** Without it, a rejected entry stays in the outbox and `flush` throws. */
   onRefused?: OnRefused;
   /** A warning is always logged. A failed call is not repeated. */
   onLate?: OnLate;
@@ -55,7 +56,7 @@ export class BaseClient {
   protected readonly hasOutbox: boolean;
 
   constructor(urls: string | string[], given: Settings = {}) {
-    const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused = log, fetch } = given;
+    const { token, timeoutMs = 10_000, afterMs = 2_000, outbox, onRefused, fetch } = given;
     const settings = { token, timeoutMs, afterMs, http: chooseHttp(fetch) };
     this.transport = new Transport([urls].flat(), settings, () => this.started());
     // A host that drops one request's work would leave other requests' calls waiting forever.
@@ -66,7 +67,7 @@ export class BaseClient {
     this.hasOutbox = outbox !== undefined;
     const send = this.sender.sendQueued.bind(this.sender);
     const HostDelivery = IS_REQUEST_SCOPED ? RequestDelivery : Delivery;
-    this.delivery = new HostDelivery(outbox ?? new VolatileOutbox(), send, onRefused, given.onLate);
+    this.delivery = new HostDelivery(withMarks(outbox ?? new VolatileOutbox()), send, onRefused, given.onLate);
     if (outbox) void this.delivery.start(); // an earlier process may have left entries
   }
 
@@ -102,9 +103,25 @@ export class BaseClient {
   /**
    * Wait until all tallied and queued entries have been sent. On a serverless host, call this in
    * every request that uses `tally` or `sendLater`.
+   *
+   * Throws `EntriesRejected` if some entries cannot count, and `onRefused` did not receive them. An
+   * outbox keeps them, so every flush throws until `discardRejected` is called. Without an outbox,
+   * only one flush reports them.
    */
-  flush(timeoutMs = Infinity): Promise<void> {
-    return this.delivery.flush(timeoutMs);
+  async flush(timeoutMs = Infinity): Promise<void> {
+    await this.delivery.flush(timeoutMs);
+    const rejected = await this.delivery.rejected({ discard: !this.hasOutbox });
+    if (rejected.length) throw new EntriesRejected(rejected, this.hasOutbox);
+  }
+
+  /** List the queued entries that cannot count, each with its error, oldest first. */
+  async rejected(): Promise<Rejection[]> {
+    return this.started().rejected({ discard: false });
+  }
+
+  /** Remove the entries that `rejected` lists from the outbox, and return them. */
+  async discardRejected(): Promise<Rejection[]> {
+    return this.started().rejected({ discard: true });
   }
 
   /**
@@ -117,7 +134,7 @@ export class BaseClient {
     this.batchedRanks.release();
     const { activeCalls, timeoutMs } = this.transport;
     const endsAt = nowMs() + timeoutMs;
-    const flush = () => this.flush(Math.max(endsAt - nowMs(), 0)).catch(() => {});
+    const flush = () => this.delivery.flush(Math.max(endsAt - nowMs(), 0)).catch(() => {});
     // The outbox does not wait for slow calls, and those may queue more entries for the last flush.
     if (activeCalls.count) await Promise.all([activeCalls.drain(timeoutMs + CLOSE_GRACE_MS), flush()]);
     await flush();
@@ -172,8 +189,4 @@ export async function nullIf<T>(code: string, request: Promise<T>): Promise<T | 
     if (error instanceof Refused && error.code === code) return null;
     throw error;
   }
-}
-
-function log(entry: Entry, error: TallyringError): void {
-  console.error(`entry dropped: ${error}`, entry);
 }

@@ -3,14 +3,16 @@
  * client/tallyring/_outbox/delivery.py and tally.py.
  */
 import { defaultTimes } from "../default-times.js";
-import { type Entry, OutboxFull, Refused, TallyringError, Unreachable, invalid, passes } from "../errors.js";
+import { type Entry, OutboxFull, Refused, type Rejection, TallyringError, Unreachable, invalid, passes, refusal } from "../errors.js";
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
 import { nowMs, sleep } from "../host/timer.js";
 import type { Guard } from "../http/transport.js";
 import { type Id, type WithIds, toId, withIds } from "../ids.js";
-import type { Score, Written } from "../types.js";
+import { takeUnsent, unsentEntries } from "../keys.js";
+import type { Schemas, Score, Written } from "../types.js";
+import { MarkingSender, type Send } from "./marks.js";
+import { ENTRIES_MAX, type Mark, type MarkedOutbox, type Row, unsaved } from "./outbox.js";
 
-export const ENTRIES_MAX = 100_000;
 export const NAMES_MAX = 10_000;
 const NUMERIC_FIELDS = ["add", "score", "at"] as const;
 const DECIMALS_MAX = 6;
@@ -18,95 +20,13 @@ const BATCH = 1_000;
 export const TALLY_MS = 1_000;
 const AGAIN_MS = 1_000; // before a temporary rejection is retried, and between checks of a shared outbox
 export const POLL_MS = 100; // between checks for new entries and other processes' progress
-const BOARD_ARRIVES_MS = 60_000; // a region may not have heard of a board yet
+const BOARD_ARRIVES_MS = 60_000; // an entry this recent is retried if no region knows its board
 
 /** Called with each queued entry that is permanently rejected, and the error. */
 export type OnRefused = (entry: Entry, error: TallyringError) => void | Promise<void>;
 
 /** Called with each queued entry that missed the closed windows in `written.late`, but counted in others. */
 export type OnLate = (entry: Entry, written: Written<Score> & { late: string[] }) => void | Promise<void>;
-
-/** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
-export interface Outbox {
-  /** The number of queued entries. */
-  size(): Promise<number>;
-  /** Append entries atomically. They must be durable when this resolves. */
-  put(entries: Entry[]): Promise<void>;
-  /** Up to `limit` entries after sequence number `number`. Numbers increase from 1. */
-  after(number: number, limit: number): Promise<[number, Entry][]>;
-  /** Remove entries that were accepted or passed to `onRefused`. */
-  remove(numbers: number[]): Promise<void>;
-  close(): Promise<void>;
-  /** The numbers of the entries with this one's board, member and actor. Avoids a scan per like. */
-  numbersLike?(entry: Entry): Promise<number[]>;
-  /** If processes share the outbox: become its only sender until `releaseClaim`, unless there is one. */
-  claimSending?(): Promise<boolean>;
-  /** False if another process has taken over the claim. Checked before each request. */
-  holdsClaim?(): Promise<boolean>;
-  releaseClaim?(): Promise<void>;
-}
-
-/** The tallies, batches and queues that have entries only in memory. */
-const unsaved = new Set<{ readonly size: number }>();
-// Pending work keeps Node running, except after `process.exit()` or an uncaught error.
-(globalThis as any).process?.on?.("exit", () => {
-  const count = [...unsaved].reduce((sum, { size }) => sum + size, 0);
-  if (count) console.error(`tallyring: ${count} unsent entries may be lost; await close() before exiting`);
-});
-
-/** An in-memory outbox. */
-export class MemoryOutbox implements Outbox {
-  protected waiting = new Map<number, Entry>();
-  protected newest = 0;
-
-  async size(): Promise<number> {
-    return this.waiting.size;
-  }
-
-  async put(entries: Entry[]): Promise<void> {
-    for (const entry of entries) this.waiting.set(++this.newest, entry);
-  }
-
-  async after(number: number, limit: number): Promise<[number, Entry][]> {
-    const rows: [number, Entry][] = [];
-    for (const row of this.waiting) {
-      if (rows.length === limit) break;
-      if (row[0] > number) rows.push(row);
-    }
-    return rows;
-  }
-
-  async numbersLike({ board, member, actor }: Entry): Promise<number[]> {
-    const numbers: number[] = [];
-    this.waiting.forEach((each, number) => {
-      if (each.actor == actor && each.member == member && each.board === board) numbers.push(number);
-    });
-    return numbers;
-  }
-
-  async remove(numbers: number[]): Promise<void> {
-    for (const number of numbers) this.waiting.delete(number);
-  }
-
-  async close(): Promise<void> {}
-}
-
-/** The queue of a client without an outbox. */
-export class VolatileOutbox extends MemoryOutbox {
-  override put(entries: Entry[]): Promise<void> {
-    unsaved.add(this.waiting);
-    return super.put(entries);
-  }
-
-  override async remove(numbers: number[]): Promise<void> {
-    await super.remove(numbers);
-    if (!this.waiting.size) unsaved.delete(this.waiting);
-  }
-
-  override async close(): Promise<void> {
-    unsaved.delete(this.waiting);
-  }
-}
 
 /** 32 random hexadecimal digits. */
 export function randomKey(): string {
@@ -129,6 +49,7 @@ export function made(given: WithIds<Entry>): Entry {
   const entry: Entry = withIds(Object.assign({}, given, fixed)); // several times faster than a spread on Node 20
   if (given.key != null && given.at == null) entry.undated = true; // another call with this key is a retry
   entry.at ??= defaultTimes.next(entry);
+  if (given.key == null || unsentEntries.delete(given)) unsentEntries.add(entry);
   return entry;
 }
 
@@ -217,7 +138,7 @@ export class Tally {
 const nameOf = ({ board, member, actor }: Entry): string => JSON.stringify([board, member, actor]);
 
 /** Divide rows where an actor changes its word: a request may have the first refused alone. */
-function* parts(rows: [number, Entry][]): Generator<[number, Entry][]> {
+function* parts(rows: Row[]): Generator<Row[]> {
   let begin = 0;
   const words = new Map<string, Entry["present"]>();
   for (const [index, [, entry]] of rows.entries()) {
@@ -234,11 +155,14 @@ function* parts(rows: [number, Entry][]): Generator<[number, Entry][]> {
 
 /**
  * Sends entries in the background, oldest first. One leaves the outbox when a region has counted
- * it, or when `onRefused` has returned.
+ * it, or when `onRefused` has returned. Without that callback, a rejected entry is kept apart, so that
+ * it does not block the others.
  */
 export class Delivery {
   readonly tally: Tally = new Tally(() => this.tallyLater(), () => this.closed);
   closed = false;
+  readonly #sender: MarkingSender;
+  #lastWarning = "";
   #running: Promise<void> | undefined;
   #wanted = false;
   #done = new Set<number>(); // numbers of entries that are to be removed
@@ -247,11 +171,12 @@ export class Delivery {
   readonly #watch: ReturnType<typeof setInterval> | undefined;
 
   constructor(
-    readonly outbox: Outbox,
-    readonly send: (entries: Entry[], guard: Guard) => Promise<(Written<Score> | Refused)[]>,
-    readonly onRefused: OnRefused,
+    readonly outbox: MarkedOutbox,
+    send: Send,
+    readonly onRefused?: OnRefused,
     readonly onLate?: OnLate,
   ) {
+    this.#sender = new MarkingSender(outbox, send);
     if (!outbox.claimSending || IS_REQUEST_SCOPED) return;
     this.#watch = setInterval(() => void this.start(), AGAIN_MS); // other processes may leave entries
     (this.#watch as any).unref?.();
@@ -264,7 +189,7 @@ export class Delivery {
     const done = new Set(this.#done); // they may not be removed yet
     if (!this.outbox.numbersLike) {
       const [names, rows] = [new Set(withActors.map(nameOf)), await this.outbox.after(0, BATCH)];
-      const isQueued = ([number, entry]: [number, Entry]) => !done.has(number) && names.has(nameOf(entry));
+      const isQueued = ([number, entry]: Row) => !done.has(number) && names.has(nameOf(entry));
       return rows.length === BATCH || rows.some(isQueued);
     }
     for (const entry of withActors)
@@ -275,11 +200,12 @@ export class Delivery {
   /** Have entries sent. They are in the outbox once this resolves. */
   async put(given: Entry[]): Promise<void> {
     const entries: Entry[] = JSON.parse(JSON.stringify(given)); // throws what can't be sent
+    const marks = given.map((entry): Mark => (takeUnsent(entry) ? "unsent" : "sent"));
     const size = await this.outbox.size();
     if (size + entries.length > ENTRIES_MAX)
       throw new OutboxFull(`outbox is full: ${size} entries, limit ${ENTRIES_MAX}`);
     if (entries.length)
-      await this.outbox.put(entries).catch((cause) => {
+      await this.outbox.put(entries, marks).catch((cause) => {
         if (cause instanceof TallyringError) throw cause;
         throw new TallyringError(`the outbox cannot be written: ${cause}`, { cause });
       });
@@ -311,6 +237,14 @@ export class Delivery {
     }
   }
 
+  /** The entries that were rejected without `onRefused`. `discard` also removes them. */
+  async rejected({ discard }: { discard: boolean }): Promise<Rejection[]> {
+    if (this.closed) return [];
+    const rows = (await this.outbox.rejected()).sort(([a], [b]) => a - b);
+    if (discard && rows.length) await this.outbox.remove(rows.map(([number]) => number));
+    return rows.map(([, entry, problem]) => ({ entry, error: refusal(problem as Schemas["Problem"]) }));
+  }
+
   /** Resolves when the entries up to number `last` are sent. It may give up unless `isWaiting`. */
   protected sendThrough(last: number, _isWaiting: () => boolean): Promise<void> {
     const sent = new Promise<void>((resolve) => this.#flushes.push({ last, resolve }));
@@ -328,8 +262,11 @@ export class Delivery {
     await this.#removeDone(); // a slow callback may have delayed that
     const rest = this.tally.take();
     if (!keeps) rest.push(...(await this.outbox.after(0, ENTRIES_MAX)).map(([, entry]) => entry));
-    for (const entry of rest)
-      await this.#handBack(entry, new Unreachable("client closed before the entry was acknowledged"));
+    for (const entry of rest) {
+      const error = new Unreachable("client closed before the entry was acknowledged");
+      if (this.onRefused) await this.#callOnRefused(entry, error);
+      else console.error(`entry dropped: ${error}`, entry);
+    }
     await this.outbox.close();
   }
 
@@ -436,13 +373,12 @@ export class Delivery {
    * Send entries in one request, and add the names of those that are to be sent again. An actor's
    * later word waits for the earlier one, which would else come last and stand.
    */
-  async #sendPart(part: [number, Entry][], again: Set<string>, guard: Guard): Promise<void> {
+  async #sendPart(part: Row[], again: Set<string>, guard: Guard, withoutKeys = false): Promise<void> {
     const ready = part.filter(([, entry]) => entry.actor == null || !again.has(nameOf(entry)));
     if (!ready.length) return;
-    const answers = await this.send(ready.map(([, entry]) => entry), guard);
+    const { results, expired } = await this.#sender.send(ready, guard, withoutKeys);
     const late: Parameters<OnLate>[] = [];
-    for (const [index, [number, entry]] of ready.entries()) {
-      const answer = answers[index]!;
+    for (const [[number, entry], answer] of results) {
       if (answer instanceof Refused) continue;
       this.#done.add(number);
       if (!answer.late?.length) continue;
@@ -457,13 +393,23 @@ export class Delivery {
       }
     }
     if (this.closed) return; // `close` has handed them back, or left them to the next process
-    for (const [index, [number, entry]] of ready.entries()) {
-      const answer = answers[index];
+    const kept: [number, Mark][] = [];
+    for (const [[number, entry], answer] of results) {
       if (!(answer instanceof Refused)) continue;
-      if (await this.#isRefused(entry, answer)) this.#done.add(number);
-      else again.add(nameOf(entry));
+      if (this.#isTemporary(entry, answer)) {
+        again.add(nameOf(entry));
+      } else if (!this.onRefused) {
+        console.error(`queued entry rejected: ${answer}`, entry);
+        kept.push([number, { ...answer.problem, status: answer.status }]);
+      } else if (await this.#callOnRefused(entry, answer)) {
+        this.#done.add(number);
+      } else {
+        again.add(nameOf(entry));
+      }
     }
     await this.#removeDone();
+    if (kept.length) await this.outbox.mark(kept);
+    if (expired.length && !this.closed) await this.#sendPart(expired, again, guard, true);
   }
 
   /** Remove what is done from the outbox; it stays noted where that fails, as on a full disk. */
@@ -477,16 +423,19 @@ export class Delivery {
     }
   }
 
-  /** Whether an entry was refused for good, and its caller knows. */
-  async #isRefused(entry: Entry, error: Refused): Promise<boolean> {
-    const arrives = Number(entry.at) > Date.now() - BOARD_ARRIVES_MS;
-    if (passes(error) || (error.code === "unknown_board" && arrives)) return false;
-    return this.#handBack(entry, error);
+  #isTemporary(entry: Entry, error: Refused): boolean {
+    if (error.code !== "unknown_board") return passes(error);
+    const isRecent = Number(entry.at) > Date.now() - BOARD_ARRIVES_MS;
+    if (!isRecent && !passes(error)) return false;
+    if (error.message !== this.#lastWarning) console.warn(`retrying in case the board is new: ${error}`);
+    this.#lastWarning = error.message;
+    return true;
   }
 
-  async #handBack(entry: Entry, error: TallyringError): Promise<boolean> {
+  /** Returns false if the callback failed. */
+  async #callOnRefused(entry: Entry, error: TallyringError): Promise<boolean> {
     try {
-      await this.onRefused(entry, error);
+      await this.onRefused?.(entry, error);
       return true;
     } catch (failure) {
       console.error("onRefused failed and will be retried:", failure);
