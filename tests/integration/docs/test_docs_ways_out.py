@@ -75,7 +75,7 @@ async def test_players_keep_a_renamed_tier(cli, tmp_path):
     await cli.says("tier", "set", "ladder", "league", "ann", "gold")
     await cli.says("tier", "export", "ladder", "league", "--output", path)
 
-    await cli.says("board", "define", "ladder", *league, "--tier=master,relegate=1")
+    await cli.says("board", "update", "ladder", *league, "--tier=master,relegate=1")
     assert (await cli.answers("tier", "show", "ladder", "league", "ann"))["tier"] == "bronze"
     path.write_text(path.read_text().replace("gold", "master"))
     await cli.says("tier", "import", "ladder", "league", path)

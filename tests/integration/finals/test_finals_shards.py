@@ -207,7 +207,7 @@ async def test_shard_that_expired_uncertified_is_not_empty(finals):
     windows = [{"name": "day", "keep": "2d", "certify": False}, {"name": "all"}]
     for name in ("eu", "us"):
         body = {"rule": "sum", "ties": "member", "windows": windows}
-        await finals.send(name, "PUT", "/v1/boards/toggled", body)
+        await finals.send(name, "PATCH", "/v1/boards/toggled", body)
     finals.ring.heal()
     await finals.next_day(4)
     await eventually(lambda: not finals.cells_in("us", "toggled", day), poll_s=0.1)

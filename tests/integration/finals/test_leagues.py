@@ -203,7 +203,7 @@ def test_tiers_outlive_empty_and_expired_windows_and_end_with_erasure(ring, game
 
     game.score("daily", "zoe", 1)
     assert until(lambda: tier_played("zoe")) == "high"
-    game.set_score("daily", "yan", 7, reason="support")
+    game.set_score("daily", "yan", 7, window="day", reason="support")
     assert until(lambda: tier_played("yan")) == "low"
     game.erase("zoe")
     with pytest.raises(MemberErased):
