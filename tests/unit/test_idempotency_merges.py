@@ -82,6 +82,35 @@ def test_one_key_in_three_regions_counts_once_in_every_order(order: tuple[str, .
         assert agent.one("b", keyed("k"), now_ms=later)[1].counted_ms == NOW_MS, "the first stands"
 
 
+def undated(at_ms, add=5):
+    return Entry("m", add=add, at=at_ms, key="k", undated=True)
+
+
+@pytest.mark.parametrize("order", list(permutations("abc")))
+@pytest.mark.parametrize(("minutes", "total"), [((0, 31, 59), 5), ((0, 31, 95), 12)])
+def test_undated_entries_within_the_retention_count_once(order, minutes, total):
+    agents = {agent.name: agent for agent in three(DAILY)}
+    for agent, minute, add in zip(agents.values(), minutes, (5, 6, 7), strict=True):
+        then = NOW_MS + minute * 60_000
+        agent.one("b", undated(then, add), now_ms=then)
+    everyone = [agents[name] for name in order]
+    meet(*everyone, rows_max=1, now_ms=then)
+    check_equal(everyone)
+    assert {(each.score("b", "all"), each.score("b", TODAY)) for each in everyone} == {(total,) * 2}
+
+
+@pytest.mark.parametrize("order", list(permutations("abc")))
+def test_an_undated_duplicate_of_two_uses_of_a_key_converges(order):
+    agents = {agent.name: agent for agent in three(DAILY)}
+    for name, minute in (("a", 0), ("b", 40), ("a", 80)):
+        then = NOW_MS + minute * 60_000
+        agents[name].one("b", undated(then), now_ms=then)
+    everyone = [agents[name] for name in order]
+    meet(*everyone, rows_max=1, now_ms=then)
+    check_equal(everyone)
+    assert agents["c"].score("b", "all") == 5, "each repeated the one before it within an hour"
+
+
 def test_a_key_that_is_used_again_counts_once_each_time() -> None:
     agents = three(DAILY)
     for day in range(3):

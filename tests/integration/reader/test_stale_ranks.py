@@ -14,7 +14,7 @@ from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.either_client import following, needs_node, python, typescript
-from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, ask, process_at
+from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, ask, members, process_at
 from tests.waiting import eventually
 
 TOP, CURRENT = "/v1/boards/b/entries", "/readyz?for=current"
@@ -102,6 +102,9 @@ async def test_one_frozen_shard_is_reported_by_the_other_shard_and_the_reader(tm
                 await eventually(check, equals=stale, poll_s=0.1)
                 await expect(session, url + TOP, 200, "true")
                 await expect(session, f"{url}/readyz?for=ranks", 200)
+                entry = {"member": members(0, 1)[0], "add": 1}
+                status, written = await ask(session, "POST", f"{url}{TOP}?rank=true", entry)
+                assert (status, "rank" in written["entries"][0]) == (200, False)
         finally:
             os.kill(pid, signal.SIGCONT)
         for url in urls:

@@ -71,6 +71,7 @@ class Model:
         self.partition, self.is_island = None, False
         self.shards = dict.fromkeys(REGIONS, shards)
         self.old_regions = set(REGIONS if is_old else ())
+        self.is_retained_retry = False  # whether the last entry needs no time to be recognized
         self.disrupted_since = None
         self.met = defaultdict(set)
 

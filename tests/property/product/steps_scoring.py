@@ -63,6 +63,7 @@ class Enter(Step):
 
     def apply(self, home):
         require(not (self.is_abroad and home.is_splitting))
+        home.is_retained_retry = False
         region = home.abroad if self.is_abroad else home.home
         model = home.view(region)
         board = model.board(self.board)
@@ -77,6 +78,8 @@ class Enter(Step):
         windows = board.open_windows(self.at)
         has_bucket = board.bucket(self.at) is not None and day_at(self.at).is_open(model.now)
         if is_retry and definition.stores_keys:
+            is_retained = self.at > model.now - definition.key_retention
+            home.is_retained_retry = is_retained and not definition.keeps_results
             home.note("keys", self.board, self.member)
             self._name_groups_again(board, windows)
             return
@@ -161,6 +164,8 @@ class Enter(Step):
             entry[field] = definition.sent(self.value)
         if definition.rule == "trend":
             del entry["key"]
+        if model.is_retained_retry and not model.old_regions and variant:
+            entry |= {"at": timestamp(model.now), "undated": True}
         if variant == 1:
             await ring.write(
                 "write_to_boards", region, {"entries": [entry | {"board": self.board}]}
