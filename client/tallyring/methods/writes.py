@@ -154,8 +154,9 @@ class WriteMethods(BaseClient):
     ) -> Written:
         """Write entries to any boards in one request. Iterate over the result for each outcome.
 
-        One member's entries are accepted or rejected together, unless they are queued. Retry a
-        failed write with `write(*error.entries)`, which omits the entries that were accepted.
+        One member's entries are accepted or rejected together, unless they are queued. The other
+        members' entries count even if this raises Refused. Retry a failed write with
+        `write(*error.entries)`, which omits the entries that were accepted.
         If the outbox holds a like or unlike for the same member and actor, a new like or unlike is
         queued behind it, to keep their order.
 
@@ -180,7 +181,8 @@ class WriteMethods(BaseClient):
         try:
             await self._send_or_queue(write, ack)
         except TallyringError as error:
-            error.entries, error.definite = write.pending, write.is_definite and error.definite
+            error.entries = write.unaccepted
+            error.definite = write.is_definite and error.definite
             raise
         return write.result()
 

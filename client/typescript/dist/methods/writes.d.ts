@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7f6e768a70946276
+// Made by `make typescript` from ba21ec658c63e0b8
 /** Writes of entries: immediate, queued and tallied. */
 import { type WrittenEntries } from "../batching/sender.js";
 import { type Ranking } from "../batching/write-ranks.js";

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7f6e768a70946276
+// Made by `make typescript` from ba21ec658c63e0b8
 /** Writes of entries: immediate, queued and tallied. */
 import { PendingWrite } from "../batching/sender.js";
 import { rankOf, rankQuery } from "../batching/write-ranks.js";
@@ -66,9 +66,10 @@ export class WriteMethods extends BaseClient {
             });
         }
         catch (error) {
-            const { pending } = write;
-            if (error instanceof TallyringError)
-                Object.assign(error, { entries: pending, entry: pending[0] });
+            if (error instanceof TallyringError) {
+                const entries = error.entries ?? write.unaccepted;
+                Object.assign(error, { entries, entry: entries[0] });
+            }
             throw error;
         }
     }

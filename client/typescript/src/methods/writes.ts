@@ -103,8 +103,10 @@ export class WriteMethods extends BaseClient {
         return Array.isArray(given) ? result : result.entries[0];
       });
     } catch (error) {
-      const { pending } = write;
-      if (error instanceof TallyringError) Object.assign(error, { entries: pending, entry: pending[0] });
+      if (error instanceof TallyringError) {
+        const entries = error.entries ?? write.unaccepted;
+        Object.assign(error, { entries, entry: entries[0] });
+      }
       throw error;
     }
   }
