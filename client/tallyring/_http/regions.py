@@ -174,7 +174,7 @@ class Call:
         self._regions = sorted(regions, key=lambda region: region.url != first)
         self.deadline = now + timeout_s  # may be changed between attempts
         self._timeout_s, self._deadline_max = timeout_s, self.deadline + IN_PROGRESS_S
-        self.wait_max_s = wait_max_s  # may be changed between attempts
+        self._wait_max_s = wait_max_s
         self.repeatable = repeatable  # may be changed between attempts
         self.ranks = ranks
         self.redis_read: RedisRead | None = "ranks" if ranks else None  # set for each request
@@ -195,7 +195,7 @@ class Call:
             self._regions,
             now,
             timeout_s=self._timeout_s,
-            wait_max_s=self.wait_max_s,
+            wait_max_s=self._wait_max_s,
             ranks=self.ranks,
         )
         batch.deadline, batch._is_batch = self.deadline, True
@@ -211,11 +211,14 @@ class Call:
         return self._is_definite
 
     def seek_board(self, error: Refused) -> bool:
-        """Exclude the latest attempt's region, which lacks a board. False if it was the last."""
+        """Exclude the latest attempt's region, which lacks a board. False if it was the last.
+
+        The call no longer pauses for the others: the name is as likely to be misspelled.
+        """
         others = [each for each in self._regions if each is not self.region]
         if not others:
             return False
-        self._regions = others
+        self._regions, self._wait_max_s = others, 0
         text = f"{error.detail} ({self.region.name}), and the other regions failed recently"
         self.note(Unreachable(text, definite=True))
         return True
@@ -251,7 +254,7 @@ class Call:
 
         region = min(self._regions, key=order)  # a tie goes to the earlier region
         pause_s = self._delay_s(region, now)
-        if pause_s > self.wait_max_s or now + pause_s > self.deadline:
+        if pause_s > self._wait_max_s or now + pause_s > self.deadline:
             raise self._error or self.note(
                 Unreachable("all regions failed recently", definite=True)
             )

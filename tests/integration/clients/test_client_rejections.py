@@ -106,6 +106,13 @@ async def test_misspelled_and_retired_boards_fail_visibly(api, lagging, board, l
     ]
 
 
+@both_languages
+async def test_without_an_outbox_a_misspelled_board_fails_during_an_outage(api, language):
+    urls, write = [api.url, f"http://127.0.0.1:{free_port()}"], ["write", add("misspelled", "ann")]
+    for order in (urls, urls[::-1]):
+        assert await run_steps(language, order, write, timeout_s=600) == [["unknown_board", "ann"]]
+
+
 async def test_a_retired_board_is_a_kind_of_unknown_board(api, board):
     await api.call("DELETE", f"/v1/boards/{board}")
     async with AsyncClient(api.url) as game:

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4d7e017abd160d49
+// Made by `make typescript` from 4eaa123f6daa323e
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused } from "../errors.js";
 import { type Guard, type Transport } from "../http/transport.js";
@@ -43,6 +43,8 @@ export declare class Sender {
     /**
      * Send the pending entries until none is left, or throw why that failed. If only some members' entries
      * are rejected, the others are sent again without them, and `write.result` throws the error.
+     * `waitMaxMs` is infinite if the write cannot be queued. Such a write throws `unknown_board` if the regions
+     * that may have its board are down.
      */
     send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void>;
     /** Send the writes that are waiting for others. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4d7e017abd160d49
+// Made by `make typescript` from 4eaa123f6daa323e
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
 import { nowMs } from "../host/timer.js";
@@ -102,9 +102,12 @@ export class Sender {
     /**
      * Send the pending entries until none is left, or throw why that failed. If only some members' entries
      * are rejected, the others are sent again without them, and `write.result` throws the error.
+     * `waitMaxMs` is infinite if the write cannot be queued. Such a write throws `unknown_board` if the regions
+     * that may have its board are down.
      */
     async send(write, waitMaxMs, ack) {
         const unsent = write.pending.filter(takeUnsent);
+        let unknownBoard; // from a region that lacked a board, while the write tries the others
         const options = { waitMaxMs, writes: true, retryRateLimited: this.retryRateLimited };
         let call = this.#transport.call(options);
         for (let entries = write.pending; entries.length; entries = write.pending) {
@@ -118,6 +121,7 @@ export class Sender {
                 const { position, refused } = receipt.response;
                 this.#shardCount = shardCount(position);
                 write.accept(receipt);
+                unknownBoard = undefined;
                 if (refused?.length)
                     call.failed(call.region, decisive(refused));
             }
@@ -128,13 +132,19 @@ export class Sender {
                 const mayResend = call.repeatable || isDefinite;
                 write.isDefinite &&= isDefinite;
                 (error instanceof Refused ? error.problem : error).definite = write.isDefinite;
-                if (error instanceof Refused && error.code === "unknown_board" && mayResend && call.seekBoard(error))
+                if (error instanceof Refused && error.code === "unknown_board" && mayResend && call.seekBoard(error)) {
+                    unknownBoard = error;
                     continue;
+                }
                 if (!(error instanceof Refused && this.#adapt(write, entries, error, mayResend))) {
                     if (write.isDefinite)
                         for (const entry of unsent)
                             unsentEntries.add(entry);
-                    throw error;
+                    const hasBoard = error instanceof Refused && ["rate_limited", "not_replicated"].includes(error.code);
+                    if (!unknownBoard || !passes(error) || hasBoard || waitMaxMs < Infinity)
+                        throw error;
+                    unknownBoard.problem.definite = write.isDefinite;
+                    throw unknownBoard;
                 }
                 // The old call would throw this error again at its deadline.
                 call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
@@ -193,7 +203,6 @@ export class Sender {
     }
     /** Send the entries of unknown boards to the other regions, and replace their results. */
     async #seekBoards(call, entries, results, guard) {
-        call.waitMaxMs = 0; // the other queued entries must not wait for an unreachable region
         for (;;) {
             const unknown = [...results.entries()].filter((each) => each[1] instanceof Refused && each[1].code === "unknown_board");
             if (!unknown.length || !call.seekBoard(unknown[0][1]))

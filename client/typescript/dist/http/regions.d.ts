@@ -1,4 +1,4 @@
-// Made by `make typescript` from efa9467f85aa8b3a
+// Made by `make typescript` from 60c78ecc62d55bc5
 /** Decides where each attempt of a call goes, and when. */
 import { Refused, type TallyringError } from "../errors.js";
 export declare const ELSEWHERE_MS = 50;
@@ -48,7 +48,7 @@ export declare class Call {
     #private;
     endsAt: number;
     repeatable: boolean;
-    waitMaxMs: number;
+    private waitMaxMs;
     readonly ranks: boolean;
     regions: Region[];
     /** The region of the last attempt. */
@@ -62,7 +62,7 @@ export declare class Call {
      */
     readonly reserveMs: number;
     /**
-     * `endsAt`, `repeatable` and `waitMaxMs` may be changed between attempts. `ranks`: whether it reads ranks.
+     * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
      */
     constructor(regions: Region[], endsAt: number, repeatable?: boolean, waitMaxMs?: number, ranks?: boolean, first?: string);
@@ -72,7 +72,10 @@ export declare class Call {
     continueAfter(batch: Call): void;
     /** Whether all failed attempts certainly stored nothing. */
     get isDefinite(): boolean;
-    /** Exclude the last attempt's region, which lacks a board. False if it was the last one. */
+    /**
+     * Exclude the last attempt's region, which lacks a board. False if it was the last one. The call no longer
+     * pauses for the others: the name is as likely to be misspelled.
+     */
     seekBoard(error: Refused): boolean;
     /** An attempt's share of the remaining time, which leaves as much for each other available region. */
     shareMs(leftMs: number): number;

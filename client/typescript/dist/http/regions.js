@@ -1,4 +1,4 @@
-// Made by `make typescript` from efa9467f85aa8b3a
+// Made by `make typescript` from 60c78ecc62d55bc5
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, isRegional, passes } from "../errors.js";
 import { nowMs, sleep } from "../host/timer.js";
@@ -124,7 +124,7 @@ export class Call {
      */
     reserveMs;
     /**
-     * `endsAt`, `repeatable` and `waitMaxMs` may be changed between attempts. `ranks`: whether it reads ranks.
+     * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
      * `first`: the URL of the preferred region.
      */
     constructor(regions, endsAt, repeatable = true, waitMaxMs = Infinity, ranks = false, first) {
@@ -153,12 +153,16 @@ export class Call {
     get isDefinite() {
         return this.#isDefinite;
     }
-    /** Exclude the last attempt's region, which lacks a board. False if it was the last one. */
+    /**
+     * Exclude the last attempt's region, which lacks a board. False if it was the last one. The call no longer
+     * pauses for the others: the name is as likely to be misspelled.
+     */
     seekBoard(error) {
         const others = this.regions.filter((each) => each !== this.region);
         if (!others.length)
             return false;
         this.regions = others;
+        this.waitMaxMs = 0;
         const text = `${error.problem.detail} (${this.region.url}), and the other regions failed recently`;
         this.note(Object.assign(new Unreachable(text), { definite: true }));
         return true;

@@ -123,9 +123,12 @@ export class Sender {
   /**
    * Send the pending entries until none is left, or throw why that failed. If only some members' entries
    * are rejected, the others are sent again without them, and `write.result` throws the error.
+   * `waitMaxMs` is infinite if the write cannot be queued. Such a write throws `unknown_board` if the regions
+   * that may have its board are down.
    */
   async send(write: PendingWrite, waitMaxMs: number, ack: string): Promise<void> {
     const unsent = write.pending.filter(takeUnsent);
+    let unknownBoard: Refused | undefined; // from a region that lacked a board, while the write tries the others
     const options = { waitMaxMs, writes: true, retryRateLimited: this.retryRateLimited };
     let call = this.#transport.call(options);
     for (let entries = write.pending; entries.length; entries = write.pending) {
@@ -139,6 +142,7 @@ export class Sender {
         const { position, refused } = receipt.response;
         this.#shardCount = shardCount(position);
         write.accept(receipt);
+        unknownBoard = undefined;
         if (refused?.length) call.failed(call.region, decisive(refused));
       } catch (error) {
         if (!(error instanceof Refused || error instanceof Unreachable)) throw error;
@@ -146,10 +150,16 @@ export class Sender {
         const mayResend = call.repeatable || isDefinite;
         write.isDefinite &&= isDefinite;
         (error instanceof Refused ? error.problem : error).definite = write.isDefinite;
-        if (error instanceof Refused && error.code === "unknown_board" && mayResend && call.seekBoard(error)) continue;
+        if (error instanceof Refused && error.code === "unknown_board" && mayResend && call.seekBoard(error)) {
+          unknownBoard = error;
+          continue;
+        }
         if (!(error instanceof Refused && this.#adapt(write, entries, error, mayResend))) {
           if (write.isDefinite) for (const entry of unsent) unsentEntries.add(entry);
-          throw error;
+          const hasBoard = error instanceof Refused && ["rate_limited", "not_replicated"].includes(error.code);
+          if (!unknownBoard || !passes(error) || hasBoard || waitMaxMs < Infinity) throw error;
+          unknownBoard.problem.definite = write.isDefinite;
+          throw unknownBoard;
         }
         // The old call would throw this error again at its deadline.
         call = this.#transport.call({ ...options, timeoutMs: call.endsAt - nowMs() });
@@ -203,7 +213,6 @@ export class Sender {
 
   /** Send the entries of unknown boards to the other regions, and replace their results. */
   async #seekBoards(call: Call, entries: Entry[], results: QueuedResult[], guard: Guard): Promise<void> {
-    call.waitMaxMs = 0; // the other queued entries must not wait for an unreachable region
     for (;;) {
       const unknown = [...results.entries()].filter(
         (each): each is [number, Refused] => each[1] instanceof Refused && each[1].code === "unknown_board",

@@ -127,14 +127,14 @@ export class Call {
   readonly reserveMs: number;
 
   /**
-   * `endsAt`, `repeatable` and `waitMaxMs` may be changed between attempts. `ranks`: whether it reads ranks.
+   * `endsAt` and `repeatable` may be changed between attempts. `ranks`: whether it reads ranks.
    * `first`: the URL of the preferred region.
    */
   constructor(
     regions: Region[],
     public endsAt: number,
     public repeatable = true,
-    public waitMaxMs = Infinity,
+    private waitMaxMs = Infinity,
     readonly ranks = false,
     first?: string,
   ) {
@@ -163,11 +163,15 @@ export class Call {
     return this.#isDefinite;
   }
 
-  /** Exclude the last attempt's region, which lacks a board. False if it was the last one. */
+  /**
+   * Exclude the last attempt's region, which lacks a board. False if it was the last one. The call no longer
+   * pauses for the others: the name is as likely to be misspelled.
+   */
   seekBoard(error: Refused): boolean {
     const others = this.regions.filter((each) => each !== this.region);
     if (!others.length) return false;
     this.regions = others;
+    this.waitMaxMs = 0;
     const text = `${error.problem.detail} (${this.region.url}), and the other regions failed recently`;
     this.note(Object.assign(new Unreachable(text), { definite: true }));
     return true;
