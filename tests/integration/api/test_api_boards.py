@@ -114,8 +114,7 @@ async def test_reset_and_retire(api: Api) -> None:
     retired = await api.call("DELETE", "/v1/boards/season")
     assert retired.body == same | {"retired": True}
     gone = await api.post("/v1/boards/season/entries", {"member": "m", "score": 5})
-    assert (gone.status, gone.code) == (404, "unknown_board")
-    assert "retired" in gone.body["hint"]
+    assert (gone.status, gone.code) == (404, "board_retired")
     assert (await api.call("DELETE", "/v1/boards/counters")).code == "board_conflict"
     anew = (await api.define("season", rule="sum")).body
     assert anew["generation"] == 3

@@ -7,7 +7,16 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
-from tallyring import Client, Entry, GrowOnly, KeyExpired, OutOfRange, RateLimited, Unreachable
+from tallyring import (
+    Client,
+    EntriesRejected,
+    Entry,
+    GrowOnly,
+    KeyExpired,
+    OutOfRange,
+    RateLimited,
+    Unreachable,
+)
 
 from agent.shards import shard_of
 from cluster.local_ring.agent import free_port
@@ -319,7 +328,8 @@ def test_limited_writes_are_never_queued(ring, clients, guide, tmp_path):
         # A fourth attempt through `write` is queued, and then evades the limit.
         fourth = Entry("race.used", "lee", add=1), Entry("race", "lee", score=50)
         assert offline.write(*fourth).queued
-    ring.client("eu", outbox=outbox, timeout_s=60).flush()
+    with pytest.raises(EntriesRejected):
+        ring.client("eu", outbox=outbox, timeout_s=60).flush()
     assert totals(ring, clients, "race", "lee") == [50, 50]
     assert totals(ring, clients, "coins", "lee") == [None, None]
 
