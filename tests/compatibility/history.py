@@ -9,9 +9,9 @@ BOARDS = {
     "points": {"rule": "sum", "windows": [{"name": "all"}, {"name": "day"}]},
     "laps": {"rule": "best", "order": "low", "score": {"min": 0, "max": 600_000}},
     "level": {"rule": "latest"},
-    "likes": {"rule": "distinct"},
-    "viewers": {"rule": "unique"},
-    "tags": {"rule": "trend", "half_life": "1h"},
+    "likes": {"rule": "distinct", "members": "players"},
+    "viewers": {"rule": "unique", "members": "players"},
+    "tags": {"rule": "trend", "members": "players", "half_life": "1h"},
     "matches": {"rule": "sum", "results": "keep", "windows": [{"name": "week"}]},
 }
 DUPLICATE = {"member": "ann", "add": 10, "key": "in-both-regions", "at": TUESDAY}
