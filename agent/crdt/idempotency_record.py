@@ -28,9 +28,8 @@ from agent.errors import Malformed
 from agent.limits import COUNTER_SLOT_MAX, KEY_RETENTION_MS_MAX, SCORE_MAX
 
 CONTENT_BYTES = 8
-_UNDATED_HEAD = bytes(
-    [0x93, 0xC4, CONTENT_BYTES + 4]
-)  # MessagePack: three fields, of which `content`
+# In MessagePack: an array of three fields, and the length of the first one, `content`.
+_UNDATED_HEAD = bytes([0x93, 0xC4, CONTENT_BYTES + 4])
 
 
 class Effect(NamedTuple):

@@ -73,7 +73,9 @@ class Standings:
             read = partial(read_standings, board_window=board_window, members=members)
             if board_window.slides:
                 spaces = board_window.spaces(self._board_now_ms())
-                read = partial(pooled_standings, **read.keywords, spaces=spaces)
+                read = partial(
+                    pooled_standings, board_window=board_window, members=members, spaces=spaces
+                )
             standings = await self._async_store.read_briefly(read)
         else:
             try:

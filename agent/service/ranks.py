@@ -42,11 +42,11 @@ class MemberAnswer(WindowAnswer):
     included on request and is null if the member was unranked in the previous window or that window
     has expired.
 
-    `exact` is false if any rank in the response or the underlying scores are estimates, or if
-    one is in a tie of over 32 members, which is ordered by name within a minute or second. The
-    `neighbors` of an estimated rank are nearby members, which need not be adjacent. On boards that
-    count actors or trends, `rounded` abbreviates the score for display (12K). `clamped` is as in a
-    page's entries, and makes `exact` false.
+    `exact` is false if any rank in the response or the underlying scores are estimates, or if a tie
+    is ordered by name, as described for pages. The `neighbors` of an estimated rank are nearby
+    members, which need not be adjacent. On boards that count actors or trends, `rounded`
+    abbreviates the score for display (12K). `clamped` is as in a page's entries, and makes `exact`
+    false.
 
     With `group`, ranks and `total` refer to that group; pass it to a page read. `band`, `tier`,
     `move` and `compared_rank` are as in a page's entries.
