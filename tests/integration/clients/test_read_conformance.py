@@ -1,6 +1,7 @@
 """One suite for the HTTP client and both direct readers, checked against plain Python."""
 
 import asyncio
+from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -132,10 +133,15 @@ async def reader(request, agent):
 
 
 async def check_board(reader, board, results, order, ties):
-    expected = ranking(results, order, ties)
+    expected, tied = ranking(results, order, ties), set()
+    # Direct readers lack exact times, except on `wide`, whose range leaves room for them in Redis.
+    if ties in ("first", "last") and board != "wide" and not isinstance(reader, AsyncClient):
+        counts = Counter(results.values())
+        tied = {name for name, result in results.items() if counts[result] > 1}
     for offset, limit in [(0, 1000), (3, 40), (201, 1), (377, 60), (595, 10), (700, 5)]:
         page = await reader.top(board, offset=offset, limit=limit)
         assert rows(page) == expected[offset : offset + limit]
+        assert page.exact == tied.isdisjoint(row.member for row in page)
         assert (page.board, page.window, page.total) == (board, "all", len(expected))
 
     async def check_member(position, around):
@@ -143,7 +149,8 @@ async def check_board(reader, board, results, order, ties):
         assert rows([rank]) == [expected[position]]
         before, after = expected[:position], expected[position + 1 :]
         assert rows(rank.neighbors) == before[max(0, position - around) :] + after[:around]
-        assert (rank.total, rank.exact) == (len(expected), True)
+        is_tied = any(row.member in tied for row in (rank, *rank.neighbors))
+        assert (rank.total, rank.exact) == (len(expected), not is_tied)
         assert rank.top_percent == pytest.approx(100 * rank.rank / len(expected), rel=1e-3)
         if ties in ("first", "last"):
             assert rank.reached_at.timestamp() * 1000 == results[rank.member][1]
