@@ -18,6 +18,7 @@ from tallyring import (
     Client,
     Entry,
     Malformed,
+    OutOfRange,
     ProfileWritten,
     RankedWritten,
     UnknownWindow,
@@ -174,6 +175,15 @@ async def test_a_misspelled_window_is_rejected_before_the_write(game):
 
     written = await game.write(entry, Entry("counters", "visits", add=1), rank="day")
     assert [(each.rank, each.duplicate) for each in written] == [(1, False), (None, False)]
+
+
+async def test_the_rest_of_a_write_counts_without_the_board_that_has_the_window(game):
+    await create(game, "partly", rule="sum", windows=["day"])
+    player, counter = members(0, 2)
+    entries = Entry("partly", player, add=2**40), Entry("counters", counter, add=1)
+    with pytest.raises(OutOfRange):
+        await game.write(*entries, rank="day")
+    assert (await game.count(counter, 0)).score == {"all": 1}
 
 
 @pytest.mark.parametrize("ties", ["first", "shared"])

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4eaa123f6daa323e
+// Made by `make typescript` from 2733981aa5eb3f3e
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused } from "../errors.js";
 import { type Guard, type Transport } from "../http/transport.js";
@@ -25,6 +25,8 @@ export declare class PendingWrite {
     get isSingle(): boolean;
     /** The entries that no region has accepted or permanently rejected. */
     get pending(): Entry[];
+    /** Whether some entries were already accepted or rejected. */
+    get isPartlyDone(): boolean;
     /** The pending and the rejected entries. */
     get unaccepted(): Entry[];
     /** Stop sending the entries of the members that the error of `sent` blames. False if it blames none. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4eaa123f6daa323e
+// Made by `make typescript` from 2733981aa5eb3f3e
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
 import { nowMs } from "../host/timer.js";
@@ -35,6 +35,10 @@ export class PendingWrite {
     /** The entries that no region has accepted or permanently rejected. */
     get pending() {
         return this.#entries.filter((entry) => !this.#accepted.has(entry) && !this.#rejectedMembers.has(entry.member));
+    }
+    /** Whether some entries were already accepted or rejected. */
+    get isPartlyDone() {
+        return this.pending.length < this.#entries.length;
     }
     /** The pending and the rejected entries. */
     get unaccepted() {
@@ -155,6 +159,10 @@ export class Sender {
     #adapt(write, sent, error, mayResend) {
         if (this.#dropsKeys(sent, error))
             return true;
+        if (error.code === "unknown_window" && write.rank && write.isPartlyDone) {
+            write.rank = false; // only the boards of the other entries have that window
+            return true;
+        }
         const isFinal = error.code === "rate_limited" ? !this.retryRateLimited : !passes(error);
         return !write.isSingle && mayResend && isFinal && write.reject(error, sent);
     }

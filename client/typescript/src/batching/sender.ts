@@ -53,6 +53,11 @@ export class PendingWrite {
     return this.#entries.filter((entry) => !this.#accepted.has(entry) && !this.#rejectedMembers.has(entry.member));
   }
 
+  /** Whether some entries were already accepted or rejected. */
+  get isPartlyDone(): boolean {
+    return this.pending.length < this.#entries.length;
+  }
+
   /** The pending and the rejected entries. */
   get unaccepted(): Entry[] {
     return this.#entries.filter((entry) => !this.#accepted.has(entry));
@@ -170,6 +175,10 @@ export class Sender {
   /** Change a write so that its next request avoids an error. False if that is impossible. */
   #adapt(write: PendingWrite, sent: Entry[], error: Refused, mayResend: boolean): boolean {
     if (this.#dropsKeys(sent, error)) return true;
+    if (error.code === "unknown_window" && write.rank && write.isPartlyDone) {
+      write.rank = false; // only the boards of the other entries have that window
+      return true;
+    }
     const isFinal = error.code === "rate_limited" ? !this.retryRateLimited : !passes(error);
     return !write.isSingle && mayResend && isFinal && write.reject(error, sent);
   }
