@@ -158,7 +158,7 @@ def test_entry_schema_matches_the_accepted_bodies(value: Any, fits: bool) -> Non
 @pytest.mark.parametrize(
     ("status", "codes"),
     [
-        ("404", {"unknown_board", "unknown_window"}),
+        ("404", {"board_retired", "unknown_board", "unknown_window"}),
         ("409", {"key_conflict", "fork", "leaving"}),
         ("410", {"key_expired", "member_erased"}),
         ("422", {"grow_only", "out_of_range", "window_closed"}),
