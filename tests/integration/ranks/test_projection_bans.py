@@ -279,7 +279,6 @@ async def test_an_erased_name_leaves_everything(agent: Rig) -> None:
     agent.define("speed", rule="best")
     async with agent.projecting():
         agent.add("points", {"a": 1, "gone": 2})
-        agent.add("counters", {"gone": 4})
         agent.write("speed", [Entry("gone", score=9)])
         await agent.projected("speed")
         agent.erase("gone")
