@@ -32,8 +32,9 @@ NAME = ERASED.encode()
 
 async def fill(agent, keys=30):
     await agent.do(Define("likes", check(Definition(rule="distinct"))))
+    await agent.do(Define("xp", check(Definition(rule="sum"))))
     entries = [Entry(ERASED, add=1, key=f"k{n}", at=now_ms()) for n in range(keys)]
-    await agent.do(Write((BoardEntries("counters", entries, range(len(entries))),)))
+    await agent.do(Write((BoardEntries("xp", entries, range(len(entries))),)))
     await agent.do(like(ERASED, "x", "y", "z"))
     await agent.do(like("photo", ERASED, "x"))
 
@@ -110,7 +111,8 @@ async def test_corrupt_cells_of_an_erased_name_are_reported_without_it(tmp_path)
 async def test_an_earlier_audit_report_loses_a_name_when_it_is_erased():
     async with LocalRing(("eu",), settings=ASLEEP) as ring:
         cli = Cli(ring["eu"])
-        assert (await cli.call("add", "counters", ERASED, "5")).exit_code == 0
+        await cli.says("board", "create", "xp", "--rule=sum")
+        assert (await cli.call("add", "xp", ERASED, "5")).exit_code == 0
         damage = "UPDATE cells SET minor = minor + 70000 WHERE member = ?"
         await eventually(lambda: edit(file_of(ring, "eu"), damage, NAME))
         _, report = await audit(ring, "eu", "--repair")

@@ -53,7 +53,6 @@ class Life:
         for actor in ("ann", self.erased, "fan"):
             await regions.write("b", self.likes, member="clip", actor=actor)
         await regions.write("b", self.likes, member=self.erased, actor="fan")
-        await regions.send("a", "POST", path("counters", self.erased), {"by": 4})
         for member, key, score in (
             ("ann", "r-7", 700),
             ("ann", "r-9", 900),
@@ -64,7 +63,6 @@ class Life:
             {
                 points: {"all": sums},
                 brief: {"all": sums, self.hour: sums},
-                "counters": {"all": {self.erased: 4}},
                 self.likes: {"all": {"clip": 3, self.erased: 1}},
                 self.runs: {DAY: {"ann": 900, self.erased: 5}},
             }
@@ -94,7 +92,6 @@ class Life:
         return {
             self.points: {"all": {"ann": ann}},
             self.brief: {"all": {"ann": 3}},
-            "counters": {"all": {}},
             self.likes: {"all": {"clip": 2}},
             self.runs: {DAY: {"ann": 700}},
         }
