@@ -112,7 +112,7 @@ class World:
             shard.commit(DeleteCells(keys))
             shard.store.vacuum()
             self.erased.add(name)
-            self.seen["erasure"] += self.sums.pop(name, 0) > 0
+            self.seen["erasure"] += self.sums[name] > 0  # of its daily score; the counter stays
 
     async def expire(self):
         shard, today = self.some_shard(), self.site.now_ms // DAY_MS * DAY_MS
