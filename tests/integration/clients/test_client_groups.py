@@ -1,6 +1,7 @@
 """Groups in the Python client, the direct reader and the CLI, on a ring with two shards."""
 
 import asyncio
+from datetime import UTC, datetime
 from random import Random
 
 import pytest
@@ -40,9 +41,10 @@ async def test_the_direct_reader_agrees_with_the_api(ring, options):
             board, rule="sum", groups=GROUPS, bands=[{"name": "all", "top": 999}], **options
         )
         groups = [{"country": random.choice("AAAB"), "league": "x"} for _ in range(400)]
+        at = datetime.now(UTC)  # only the API could order different times within a minute
         await game.send_later(
             *(
-                Entry(board, f"m{n}", add=random.randint(-9, 9), groups=each)
+                Entry(board, f"m{n}", add=random.randint(-9, 9), groups=each, at=at)
                 for n, each in enumerate(groups)
             )
         )

@@ -317,7 +317,8 @@ async def test_ranks_are_served_while_the_agents_are_down(region):
 
     async def lag_ms():
         now = await region.ok("GET", path)
-        assert timeless(now) == timeless(before)
+        # The member is in a tie, whose exact times are in the agents' databases or in the details.
+        assert timeless(now) == timeless(before) | {"exact": bool(region.details_url)}
         return now["max_lag_ms"]
 
     async def write_error():
