@@ -26,8 +26,6 @@ from agent.ranks.views import View
 from agent.shards import NO_SHARD
 
 TIE_ROWS_MAX = 32
-# A member may move through its own tie, and then have another one at its last neighbor.
-FULL_MARGIN = 2 * TIE_ROWS_MAX
 
 Read: TypeAlias = Callable[[Step], Awaitable[View]]
 LookUp: TypeAlias = Callable[[BoardWindow, Sequence[bytes]], Awaitable[Sequence[Standing | None]]]
@@ -57,7 +55,7 @@ class TieBreaker:
         if step.kind == "rank":
             view = await read(_widened(step, view.tied))
         elif not _is_large(step) and (cursor_ms is not None or _has_open_tie(view, step)):
-            view = await read(_widened(step, FULL_MARGIN))
+            view = await read(_widened(step, _full_margin(step)))
         if _has_tie(view.rows) or cursor_ms is not None:
             view = await self._sorted(board_window, view, step, cursor_ms)
         return _cut(view, step)
@@ -122,13 +120,18 @@ def with_margin(step: Step) -> Step:
     """The step that also shows whether the outer rows are tied. A rank counts its tie instead."""
     if step.kind == "rank":
         return step
-    return _widened(step, FULL_MARGIN if _is_large(step) else 1)
+    return _widened(step, _full_margin(step) if _is_large(step) else 1)
+
+
+def _full_margin(step: Step) -> int:
+    """An anchor may move through its own tie, and then have another one at its last neighbor."""
+    return TIE_ROWS_MAX if step.kind == "range" else 2 * TIE_ROWS_MAX
 
 
 def _is_large(step: Step) -> bool:
     """Whether reading a step twice would cost more than reading its full margins at once."""
     rows = step.above + step.below - (step.subject if step.kind == "range" else 0)
-    return rows > 4 * FULL_MARGIN
+    return rows > 4 * _full_margin(step)
 
 
 def _widened(step: Step, margin: int) -> Step:

@@ -56,7 +56,7 @@ class _FromPeer(_Rows):
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The data that merging the rows needs."""
-        return _reads_of(self.received, batch.incs, self.counters)
+        return _reads_of(self.received, batch, self.counters)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +91,7 @@ class Merge(_FromPeer):
             return ReadSet()
         vv, rows = batch.state.vv, self.received
         uncovered = [row for row in rows if row.seq > vv.get(row.inc, 0)]
-        reads = _reads_of(uncovered, batch.incs, self.counters)
+        reads = _reads_of(uncovered, batch, self.counters)
         if len(uncovered) < len(rows):
             reads.cells.update(row[:3] for row in rows)
         return reads
@@ -189,7 +189,7 @@ class Import(_Rows):
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The data that merging the rows needs, and a sequence number for each record."""
-        reads = _reads_of(self.rows, batch.incs, ImpliedCounters())
+        reads = _reads_of(self.rows, batch, ImpliedCounters())
         reads.keyed = sum(row.slot[0] == Kind.RECORD for row in self.rows)
         return reads
 
@@ -233,16 +233,16 @@ class RepairCorrupt(_Rows, StoreOperation):
     lost: frozenset[int] = frozenset()
 
 
-def _reads_of(rows: Iterable[Row], incs: Iterable[int], counters: ImpliedCounters) -> ReadSet:
+def _reads_of(rows: Iterable[Row], batch: WriteBatch, counters: ImpliedCounters) -> ReadSet:
     """The data that merging these rows usually needs."""
     reads = ReadSet()
-    cells, totals = reads.cells, reads.totals
+    cells, totals, incs = reads.cells, reads.totals, batch.incs
     for row in rows:
         kind, owner = row[2][0], row[:2]
         if kind == _RECORD and is_of_key(row[2]):
             reads.groups.update(duplicate_groups(row))
             if span_ms := undated_span_ms(row[5]):
-                reads.groups.update(undated_groups(row, span_ms))
+                reads.groups.update(undated_groups(row, span_ms, batch.now_ms))
             for counter in counters[row]:
                 cells.add(counter[:3])
                 totals.add(counter[:2])

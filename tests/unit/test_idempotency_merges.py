@@ -111,6 +111,18 @@ def test_an_undated_duplicate_of_two_uses_of_a_key_converges(order):
     assert agents["c"].score("b", "all") == 5, "each repeated the one before it within an hour"
 
 
+@pytest.mark.parametrize("order", list(permutations("abc")))
+def test_undated_duplicates_that_are_days_apart_count_once(order):
+    agents = {agent.name: agent for agent in three(Definition(rule="sum", key_retention="7d"))}
+    for agent, days in zip(agents.values(), (0, 3, 6), strict=True):
+        then = NOW_MS + days * DAY_MS
+        agent.one("b", undated(then), now_ms=then)
+    everyone = [agents[name] for name in order]
+    meet(*everyone, rows_max=1, now_ms=then)
+    check_equal(everyone)
+    assert [each.score("b", "all") for each in everyone] == [5] * 3
+
+
 def test_a_key_that_is_used_again_counts_once_each_time() -> None:
     agents = three(DAILY)
     for day in range(3):

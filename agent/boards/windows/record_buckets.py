@@ -21,6 +21,7 @@ KEYS_GENERATIONS = 2**16
 # How far a retry's `at` may move across a bucket boundary. With more, one record could match both
 # neighbouring buckets, and separate uses of a key would cancel each other through it.
 RETRY_DRIFT_MS = RECORD_BUCKET_MS // 2
+UNDATED_LOOKBACK_MS = 3_600_000
 
 
 def keys_generation(generation: int) -> int:
@@ -61,11 +62,17 @@ def spaces_between(board: str, first: int, last: int, generation: int) -> tuple[
     return tuple(keys_space(board, ms, generation) for ms in times if KEYS.at(ms) is not None)
 
 
-def undated_groups(record: Row, span_ms: int) -> list[SlotGroup]:
-    """Where an undated record may have duplicates, besides its own bucket."""
+def undated_groups(record: Row, span_ms: int, now_ms: int) -> list[SlotGroup]:
+    """Where to look for duplicates of a received undated record, besides its own bucket.
+
+    Searching a week of buckets for every record would be too slow, and is not needed: the writer
+    of the later of two duplicates receives the earlier one afterwards, and replicates the
+    compensation. So the search extends forward to the present, but only briefly backward.
+    """
     if (space := decode_space(record.space)) is None:
         return []
-    first, last = ((record.minor + ms) // RECORD_BUCKET_MS for ms in (-span_ms, span_ms))
+    first = (record.minor - min(span_ms, UNDATED_LOOKBACK_MS)) // RECORD_BUCKET_MS
+    last = min(record.minor + span_ms, now_ms + RECORD_BUCKET_MS) // RECORD_BUCKET_MS
     spaces = spaces_between(space.board, first, last, space.generation)
     return [(each, record.member, record.slot[:-8]) for each in spaces if each != record.space]
 
