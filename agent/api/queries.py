@@ -72,10 +72,10 @@ DELETION = (
     Query("force", "boolean", "Also delete windows that are held for review.", False),
 )
 RANK_WINDOW = Query(
-    "window", "string", "Window name or ID for `rank=true`. Defaults to the board's first window."
+    "window", "string", "Name or ID of the window to rank in. Defaults to the board's first window."
 )
 RANK_EXACT = Query(
-    "exact", "boolean", "With `rank=true`, `true` forbids the estimates that `api.ranks` allows."
+    "exact", "boolean", "`true` forbids the estimated ranks that `api.ranks` allows."
 )
 RANK = Query(
     "rank",
@@ -84,7 +84,7 @@ RANK = Query(
     " available within `api.rank_wait_s` (default 0.5 s).",
     False,
 )
-RANK_WAIT = Query("rank_wait_ms", "integer", "With `rank=true`, wait at most this long for ranks.")
+RANK_WAIT = Query("rank_wait_ms", "integer", "The longest time to wait for the ranks.")
 WITH_RANK = (RANK, RANK_WINDOW, RANK_EXACT, RANK_WAIT)
 TARGET = Query("window", "string", "Name or ID of the window that receives the scores.", "all")
 REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and corrections.", False)

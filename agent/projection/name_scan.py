@@ -17,11 +17,15 @@ STEP_CELLS = 500
 
 
 class Scanned(NamedTuple):
-    """A member, its standing if it has one, and the sort key of that standing."""
+    """A member, its standing if it has one, and the sort key of that standing.
+
+    tie: orders equal composites by their exact times.
+    """
 
     member: bytes
     standing: Standing | None
     composite: int = 0
+    tie: int = 0
 
 
 def scan_by_name(
@@ -61,8 +65,9 @@ def _scanned(board_window: BoardWindow, member: bytes, standing: Standing | None
     if standing is None:
         return Scanned(member, None)
     composite = board_window.encoding.composite(standing.score, standing.reached_ms)
+    tie = board_window.encoding.exact().composite(0, standing.reached_ms)
     if board_window.slides:  # match the time in rank reads, which have only the sort key
         standing = Standing(
             standing.score, board_window.encoding.reached_ms_of(composite) or NEVER_MS
         )
-    return Scanned(member, standing, composite)
+    return Scanned(member, standing, composite, tie)

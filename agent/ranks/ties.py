@@ -102,7 +102,8 @@ class TieBreaker:
         self, board_window: BoardWindow, view: View, rows: Sequence[Row]
     ) -> dict[bytes, int]:
         """The exact times of those members that still have the score of their row."""
-        details = view.reading.details  # also saves the response a second lookup
+        # This saves the response a second lookup. That of a computed window shows no details.
+        details = {} if board_window.computed else view.reading.details
         if missing := [row[1] for row in rows if row[1] not in details]:
             standings = await self._look_up(board_window, missing)
             for member, standing in zip(missing, standings, strict=True):

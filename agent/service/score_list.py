@@ -126,6 +126,8 @@ def _listed(board_window: BoardWindow, row: Scanned, *, is_earlier: bool) -> Lis
     assert row.standing is not None
     score, reached_ms, data = row.standing
     sort_key = f"{row.composite + 2**63:016x}"
+    if board_window.encoding.is_coarse:
+        sort_key += f"{row.tie:016x}"
     if is_earlier:  # the present score range may be narrower, which clamps the composite
         sort_key = f"{score + 2**63:016x}{sort_key}"
     return ListedScore(

@@ -25,11 +25,11 @@ def keyed(member, amount):
     return {"member": member, "add": amount, "key": f"add{amount}", "at": MONDAY}
 
 
-def adjust_between_entries(agent, number):
+def adjust_between_entries(agent, number, windows=("all", "day")):
     """The slots of these members travel only in records, apart from the cells that adjust them."""
     corrected, discounted = f"corrected-{number}", f"discounted-{number}"
     agent.write("points", keyed(corrected, 5), keyed(discounted, 7))
-    for window in ("all", "day"):
+    for window in windows:
         path = f"/v1/boards/points/entries/{corrected}"
         agent.api.send("PUT", path, {"score": 100, "reason": "lost"}, {"window": window})
     discount = {

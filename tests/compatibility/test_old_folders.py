@@ -82,7 +82,7 @@ def test_corrections_and_discounts_of_0_2_keep_their_totals(tmp_path: Path) -> N
         agent.start()
         agent.set_clock(noon(MONDAY))
         agent.api.send("PUT", "/v1/boards/points", {"rule": "sum"})
-        adjust_between_entries(agent, 1)
+        adjust_between_entries(agent, 1, ["all"])
         upgrade(agent, MONDAY)
         wait_for(partial(agent.scores, "points"), {"corrected-1": 97, "discounted-1": 2})
 

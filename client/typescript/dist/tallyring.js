@@ -1,4 +1,4 @@
-// Made by `make typescript` from 6496eb33823a5f66
+// Made by `make typescript` from 60160dad02cb3fea
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -17,6 +17,7 @@
  * groups form a chain from base.ts to boards.ts; each uses only `BaseClient`.
  */
 import { BoardMethods } from "./methods/boards.js";
+export { rowOf } from "./outbox/outbox.js";
 export { BadCertificate, EntriesRejected, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";
 /**
  * Tallyring client. `urls` lists agents, nearest first. The client fails over in this order and

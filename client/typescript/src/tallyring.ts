@@ -24,6 +24,7 @@ export type { Corrected, Correction, Merged, Retracted } from "./methods/correct
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./methods/counters.js";
 export type { PeriodScore, Periods } from "./methods/counters.js";
 export type { OnLate, OnRefused, Tally } from "./outbox/delivery.js";
+export { rowOf } from "./outbox/outbox.js";
 export type { Mark, Outbox } from "./outbox/outbox.js";
 export type { Entry, Rejection } from "./errors.js";
 export { BadCertificate, EntriesRejected, OutboxFull, Overloaded, Refused, TallyringError, Unreachable } from "./errors.js";

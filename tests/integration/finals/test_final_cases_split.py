@@ -33,7 +33,7 @@ async def test_split_after_a_redefinition_changes_no_list():
     definition = {"rule": "best", "ties": "first", "windows": [{"name": "all"}, {"name": "day"}]}
     changes = {
         "retired": ("DELETE", "", None),
-        "removed": ("PUT", "", definition | {"windows": [{"name": "all"}]}),
+        "removed": ("PATCH", "", {"windows": [{"name": "all"}]}),
         "ties": ("PUT", "", definition | {"ties": "member"}),
         "low": ("POST", "/reset", definition | {"order": "low"}),
         "shared": ("POST", "/reset", definition | {"ties": "shared"}),

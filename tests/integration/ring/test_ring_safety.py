@@ -165,7 +165,7 @@ async def test_conflict_outlives_the_entries_until_the_standings_are_deleted():
         advice = "set the window option keep_finals"
         async with following_advice("final_conflict", advice, regions.alarm_reader("a")):
             assert "expired" in await Cli(regions.ring["a"]).fails("certify", "b", DAY, "--revise")
-            await regions.define("b", rule="best", windows=[DAYS[0] | {"keep_finals": "3d"}])
+            await regions.update("b", windows=[DAYS[0] | {"keep_finals": "3d"}])
         assert (await regions.ask("a", "GET", f"{WINDOW}/final"))[0] == 410
 
 

@@ -63,7 +63,7 @@ async def test_commands(regions):
     created = await cli.says(
         "board", "define", "xp", "--rule=sum", "--window=all", "--window", week
     )
-    assert "minute" in created
+    assert "xp: created" in created
     assert "week: removed" in await cli.says("board", "define", "xp", "--rule=sum", "--dry-run")
     updated = await cli.answers("board", "update", "xp", "--ties=shared", "--max=900")
     assert {change["field"] for change in updated["changes"]} == {"ties", "score"}

@@ -1,9 +1,10 @@
-// Made by `make typescript` from eae90b814d8bb267
+// Made by `make typescript` from 2e765944f5ac47f7
 import type { Schemas, Scored } from "../types.js";
 import { ModerationMethods } from "./moderation.js";
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
-export type Definition = Omit<Schemas["Definition"], "windows"> & {
+export type Definition = Omit<Schemas["Definition"], "windows" | "members"> & {
     windows?: (string | Schemas["WindowSpec"])[];
+    members?: Schemas["MemberKind"];
 };
 /** Fields to change in a definition. `null` restores a default; `windows` replaces the list. */
 export type BoardChanges = {

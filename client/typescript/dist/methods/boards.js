@@ -1,4 +1,4 @@
-// Made by `make typescript` from eae90b814d8bb267
+// Made by `make typescript` from 2e765944f5ac47f7
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { path } from "../http/transport.js";
 import { ModerationMethods } from "./moderation.js";

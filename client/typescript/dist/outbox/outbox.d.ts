@@ -1,4 +1,4 @@
-// Made by `make typescript` from 66e77c123540dc03
+// Made by `make typescript` from c89d25905b759e15
 /** The interface of outboxes, and those that are stored in memory. */
 import type { Entry } from "../errors.js";
 import type { Schemas } from "../types.js";
@@ -9,7 +9,11 @@ export declare const ENTRIES_MAX = 100000;
  */
 export type Mark = "unsent" | "sent" | "keyless" | Partial<Schemas["Problem"]>;
 /** An entry with its sequence number and its mark. */
-export type Row = [number, Entry, Mark?];
+export type Row = [number, Entry] & {
+    readonly 2?: Mark;
+};
+/** Make a row with a mark. To code that ignores marks, it is a pair. */
+export declare function rowOf(number: number, entry: Entry, mark: Mark): Row;
 /** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
 export interface Outbox {
     /** The number of queued entries. */

@@ -1,5 +1,9 @@
-// Made by `make typescript` from 66e77c123540dc03
+// Made by `make typescript` from c89d25905b759e15
 export const ENTRIES_MAX = 100_000;
+/** Make a row with a mark. To code that ignores marks, it is a pair. */
+export function rowOf(number, entry, mark) {
+    return [number, entry, mark];
+}
 /** The tallies, batches and queues that have entries only in memory. */
 export const unsaved = new Set();
 // Pending work keeps Node running, except after `process.exit()` or an uncaught error.
@@ -18,7 +22,7 @@ export class MemoryOutbox {
     }
     async put(entries, marks = []) {
         for (const [index, entry] of entries.entries())
-            this.store([++this.newest, entry, marks[index] ?? "sent"]);
+            this.store(rowOf(++this.newest, entry, marks[index] ?? "sent"));
     }
     async after(number, limit) {
         const rows = [];
@@ -53,7 +57,7 @@ export class MemoryOutbox {
     marked(marks) {
         return marks.flatMap(([number, mark]) => {
             const row = this.waiting.get(number);
-            return row ? [[number, row[1], mark]] : [];
+            return row ? [rowOf(number, row[1], mark)] : [];
         });
     }
     store(row) {
@@ -118,7 +122,7 @@ export function withMarks(outbox) {
             for (const [number, mark] of marks) {
                 const [row] = await outbox.after(number - 1, 1);
                 if (row?.[0] === number && typeof mark === "object")
-                    rejected.set(number, [number, row[1], mark]);
+                    rejected.set(number, rowOf(number, row[1], mark));
             }
         },
         rejected: async () => [...rejected.values()],

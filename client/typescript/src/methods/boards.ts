@@ -4,8 +4,9 @@ import type { Schemas, Scored } from "../types.js";
 import { ModerationMethods } from "./moderation.js";
 
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
-export type Definition = Omit<Schemas["Definition"], "windows"> & {
+export type Definition = Omit<Schemas["Definition"], "windows" | "members"> & {
   windows?: (string | Schemas["WindowSpec"])[];
+  members?: Schemas["MemberKind"];
 };
 /** Fields to change in a definition. `null` restores a default; `windows` replaces the list. */
 export type BoardChanges = { [K in keyof Definition]?: Definition[K] | null };

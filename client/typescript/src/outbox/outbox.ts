@@ -10,7 +10,12 @@ export const ENTRIES_MAX = 100_000;
  */
 export type Mark = "unsent" | "sent" | "keyless" | Partial<Schemas["Problem"]>;
 /** An entry with its sequence number and its mark. */
-export type Row = [number, Entry, Mark?];
+export type Row = [number, Entry] & { readonly 2?: Mark };
+
+/** Make a row with a mark. To code that ignores marks, it is a pair. */
+export function rowOf(number: number, entry: Entry, mark: Mark): Row {
+  return [number, entry, mark] as unknown as Row;
+}
 
 /** A queue of unsent entries, oldest first. Use `FileOutbox`, or implement it on your database. */
 export interface Outbox {
@@ -63,7 +68,7 @@ export class MemoryOutbox implements Outbox {
   }
 
   async put(entries: Entry[], marks: Mark[] = []): Promise<void> {
-    for (const [index, entry] of entries.entries()) this.store([++this.newest, entry, marks[index] ?? "sent"]);
+    for (const [index, entry] of entries.entries()) this.store(rowOf(++this.newest, entry, marks[index] ?? "sent"));
   }
 
   async after(number: number, limit: number): Promise<Row[]> {
@@ -100,7 +105,7 @@ export class MemoryOutbox implements Outbox {
   protected marked(marks: [number, Mark][]): Row[] {
     return marks.flatMap(([number, mark]): Row[] => {
       const row = this.waiting.get(number);
-      return row ? [[number, row[1], mark]] : [];
+      return row ? [rowOf(number, row[1], mark)] : [];
     });
   }
 
@@ -167,7 +172,7 @@ export function withMarks(outbox: Outbox): MarkedOutbox {
     async mark(marks) {
       for (const [number, mark] of marks) {
         const [row] = await outbox.after(number - 1, 1);
-        if (row?.[0] === number && typeof mark === "object") rejected.set(number, [number, row[1], mark]);
+        if (row?.[0] === number && typeof mark === "object") rejected.set(number, rowOf(number, row[1], mark));
       }
     },
     rejected: async () => [...rejected.values()],
