@@ -160,7 +160,7 @@ async def test_revised_list_stays_when_the_ban_ends(finals, game):
 
 async def test_ban_after_the_release_is_a_correction_that_expires(finals, game):
     day, eve, *_ = await held_day(finals, game, "after")
-    await finals.define("after", "eu", rule="sum", results="keep", bands=CHAMPION, windows=DAYS)
+    await finals.update("after", "eu", review=None, windows=DAYS)
     await finals.next_day()
     await pays(finals, game, "after", day, 0, eve)
     await finals.next_day()
