@@ -280,7 +280,7 @@ async def test_removed_window_keeps_its_scores_while_it_is_held():
             await region.final("eu", board, day)
         await retract(region, "cheated", eve)
         for board in boards:
-            await region.define(board, "eu", rule="sum", results="keep", windows=[{"name": "week"}])
+            await region.update(board, "eu", windows=[{"name": "week"}], review=None)
         await region.next_day(3)
 
         async def boards_with_scores():
