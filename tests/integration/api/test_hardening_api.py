@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 from aiohttp import web
 
@@ -335,6 +336,23 @@ async def test_cross_site_request_is_forbidden_for_any_foreign_origin(
     answer = await api.call("POST", "/v1/boards/counters/reset", headers={"Origin": origin})
     assert (answer.status, answer.code) == (403, "forbidden")
     assert api.queue.state.catalog.board("counters").generation == 0
+
+
+async def test_forwarded_request_is_forbidden_without_tokens(api: Api) -> None:
+    await api.define("open", rule="sum", public=True)
+    names = "Forwarded Via X-Real-IP x-forwarded-for X-Forwarded-Host X-Forwarded-Proto"
+    for name in (*names.split(), "CF-Connecting-IP", "True-Client-IP", "X-Envoy-Internal"):
+        send = partial(api.call, headers={name: "203.0.113.7"})
+        response = await send("POST", "/v1/boards/best/reset")
+        assert (response.status, response.code) == (403, "forbidden"), name
+        assert "auth.tokens_file" in response.body["hint"]
+        assert (await send("GET", "/healthz")).status == 200
+        assert (await send("GET", "/v1/boards/open/entries")).status != 403
+
+    # A bare `proxy_pass` of nginx adds no header.
+    async with aiohttp.ClientSession(version=aiohttp.HttpVersion10) as session:
+        assert (await session.post(f"{api.url}/v1/boards/best/reset")).status == 403
+    assert api.queue.state.catalog.board("best").generation == 0
 
 
 @pytest.mark.parametrize("encoding", ["nope", "gzip, gzip"])

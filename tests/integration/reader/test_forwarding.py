@@ -59,7 +59,8 @@ async def test_change_is_sent_once_to_the_agent_that_is_ready(front):
     assert received == ["PUT", "DELETE"]
 
     incoming, outgoing = await asyncio.open_connection("127.0.0.1", reader.port)
-    head = f"DELETE {ENTRY} HTTP/1.0\r\nHost: 127.0.0.1\r\nIdempotency-Key: \xe91\r\n\r\n"
+    head = f"DELETE {ENTRY} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n"
+    head += "Idempotency-Key: \xe91\r\n\r\n"
     outgoing.write(head.encode("latin-1"))
     assert b"Idempotency-Key: is not valid UTF-8" in await incoming.read()
     outgoing.close()

@@ -61,7 +61,7 @@ class Region:
         self.stack, self.session, self.ring, self.name = stack, session, ring, name
         self.port, self.redis_port, self.pids = free_port(), free_port(), {}
         self.url = f"https://127.0.0.1:{self.port}"
-        self.proxy = partial(reverse_proxy, program, certificate, port=self.port)
+        self.proxy = partial(reverse_proxy, program, certificate, port=self.port, has_tokens=False)
         self.redis_folders = (ring.folder / f"redis-{name}-{n}" for n in count())
 
     async def set_up(self, *, has_receiver):

@@ -151,7 +151,8 @@ async def test_all_shards_replicate_behind_the_shipped_proxy(program, tmp_path):
                 port = agent.proxy.address[1]
                 await agent.proxies.pop().stop()
                 ports = {"port": port, "agent_port": agent.port, "reader_port": free_port()}
-                proxies.enter_context(reverse_proxy(program, tmp_path / name, **ports))
+                proxy = reverse_proxy(program, tmp_path / name, has_tokens=False, **ports)
+                proxies.enter_context(proxy)
                 rig.ring.change(name, "ring", "advertise", f"https://127.0.0.1:{port}")
                 rig.ring.change(name, "ring", "seeds", [rig.url("eu")])
                 rig.ring.change(name, "tls", "ca_file", str(rig.ca_file))
