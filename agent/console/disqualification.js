@@ -3,6 +3,7 @@ import { call, get, pathOf, useChange, usePolled } from "./api.js";
 import { html, useState } from "./html.js";
 import { MergeNotice } from "./merges.js";
 import { ProblemBox, Reason, Table, Time } from "./parts.js";
+import { byWords } from "./versions.js";
 import { boardLink, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
@@ -29,8 +30,8 @@ export function Disqualification({ view, member, changed, openRevision }) {
   };
   return html`
     ${disqualification
-      ? html`<p role="status"><bdi>${member}</bdi> was disqualified from ${windowWords(window)} by${" "}
-            ${disqualification.by} (<${Time} at=${disqualification.since} />)<${Reason} text=${disqualification.reason} /></p>
+      ? html`<p role="status"><bdi>${member}</bdi> was disqualified from ${windowWords(window)}${byWords(disqualification.by)}${" "}
+            (<${Time} at=${disqualification.since} />)<${Reason} text=${disqualification.reason} /></p>
           <${MergeNotice} merged=${outcome?.merged} verb="Disqualify" />
           <div class="buttons">
             ${openRevision && html`<button onClick=${openRevision}>Continue to the revision</button>`}

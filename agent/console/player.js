@@ -282,12 +282,12 @@ function Results({ board, name, change }) {
       <thead><tr>
         <th scope="col">result</th><th scope="col">score</th><th scope="col">time</th><td></td>
       </tr></thead>
-      <tbody>${data.results.map(({ key, score, at, retracted }) => html`<tr key=${key}>
-        <th scope="row"><bdi>${key}</bdi></th>
+      <tbody>${data.results.map(({ key, score, at, retracted }, index) => html`<tr key=${key || index}>
+        <th scope="row"><bdi>${key || index + 1}</bdi></th>
         <td>${scoreText(score)}</td>
         <td><${Time} at=${at} /></td>
         <td>${retracted && "retracted"}
-          ${!retracted && change && html`<${TakeBack} take=${() => retraction.run(key)} />`}</td>
+          ${!retracted && key && change && html`<${TakeBack} take=${() => retraction.run(key)} />`}</td>
       </tr>`)}</tbody>
     </table></div>
     ${data.next && html`<p>List truncated. Use <code>tallyring results</code> to see more.</p>`}`;

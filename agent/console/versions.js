@@ -4,6 +4,8 @@ import { Reason, Time } from "./parts.js";
 import { boardLink } from "./words.js";
 
 export const withoutWords = (agents) => (agents.length ? ` without ${agents.join(", ")}` : "");
+// Only a token with the admin scope learns the name.
+export const byWords = (name) => (name ? ` by ${name}` : "");
 
 // A first certification needs no list, unless an operator started it.
 export function Versions({ view: { board, window }, page: { certificate, history, pending } }) {
@@ -12,7 +14,7 @@ export function Versions({ view: { board, window }, page: { certificate, history
   const item = ({ version, hash, mode, without, by, reason, certified_at: times }) => {
     const title = `Version ${version}`;
     let what = `certified${mode === "deadline" ? " after the deadline" : ""}`;
-    if (mode === "override") what = `${version > versions.at(-1).version ? "revised" : "override"} by ${by}`;
+    if (mode === "override") what = `${version > versions.at(-1).version ? "revised" : "override"}${byWords(by)}`;
     const link = boardLink(board, { window, version: version < versions[0].version && String(version) });
     return html`<li key=${`${version} ${hash}`}>
       ${version === certificate.version ? html`<strong>${title}</strong>` : html`<a href=${link}>${title}</a>`}
@@ -22,8 +24,8 @@ export function Versions({ view: { board, window }, page: { certificate, history
   return html`<article>
     <h2>Versions</h2>
     <ul>
-      ${pending && html`<li>Version ${pending.version} <span class="tag warning">pending</span> revision by${" "}
-        ${pending.by}${withoutWords(pending.without)} (<${Time} at=${pending.began_at} />)<${Reason} text=${pending.reason} /></li>`}
+      ${pending && html`<li>Version ${pending.version} <span class="tag warning">pending</span>${" "}
+        revision${byWords(pending.by)}${withoutWords(pending.without)} (<${Time} at=${pending.began_at} />)<${Reason} text=${pending.reason} /></li>`}
       ${versions.map(item)}
     </ul>
   </article>`;

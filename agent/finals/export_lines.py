@@ -6,7 +6,8 @@
 
 The signature covers the header, whose hash covers every row (agent/boards/finals/rows.py), so any
 changed, omitted, added or moved line is detected. The lines do not depend on when or where they
-were written, except for the names of members that were erased since.
+were written, except for the names of members that were erased since. Without the `admin` scope, the
+header has an empty `reason` and `by`, and is signed in that form.
 """
 
 from __future__ import annotations

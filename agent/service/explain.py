@@ -34,6 +34,7 @@ from agent.service.answers import WindowAnswer, answer_from, time_text, window_f
 from agent.service.dispatch import Context, action
 from agent.service.paging import MemberCells, MemberRead, find_cells
 from agent.service.services import Services
+from agent.service.tokens import Token
 from agent.store.snapshot import SqliteSnapshot
 
 PARTS_MAX = 200  # listed; `more` counts the rest
@@ -148,6 +149,8 @@ class ExplainAnswer(WindowAnswer):
     unknown because Redis is unavailable. `sums` totals the parts by kind; on additive boards these
     add up to the score. `more` counts items omitted from `parts` and `keys`. `open_at` lists the
     agents that may still accept entries for the window.
+
+    Without the `admin` scope, every `reason`, `by` and idempotency key is empty or omitted.
     """
 
     generation: int
@@ -203,6 +206,11 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
     if read.cells >= CELLS_MAX:
         more["cells"] = 1
     scores, amounts = board_window.definition.score_format, board_window.definition.entry_format
+    caller = context.caller
+    parts = [_visible_part(caller, board, part) for part in read.parts[:PARTS_MAX]]
+    bans = [
+        ban._replace(reason=caller.private(ban.reason), by=caller.private(ban.by)) for ban in bans
+    ]
     return ExplainAnswer(
         **window_fields(board_window, cells.fresh),
         generation=board.generation,
@@ -213,9 +221,9 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
         why=None if entry is not None else _why(state, board_window, name, read, view),
         score=None if counted is None else scores.show(counted.score),
         reached_at=None if standing is None else time_text(standing.reached_ms),
-        parts=[writer_part(state, part, amounts) for part in read.parts[:PARTS_MAX]],
+        parts=[writer_part(state, part, amounts) for part in parts],
         sums=_sums(read.parts, amounts),
-        keys=[_key(state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
+        keys=[_key(caller, state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
         more=more,
         bans=_bans(bans, board.scope),
         disqualification=next(
@@ -371,9 +379,16 @@ def writer_part(state: State, part: ExplainedCell, amounts: ScoreFormat) -> Writ
     )
 
 
-def _key(state: State, keyed: Keyed, amounts: ScoreFormat) -> KeyPart:
+def _visible_part(caller: Token, board: Board, part: ExplainedCell) -> ExplainedCell:
+    if caller.has_scope("admin"):
+        return part
+    actor = part.name if board.scoring.has_actors else None  # other names are idempotency keys
+    return part._replace(name=actor, reason=None, by=None)
+
+
+def _key(caller: Token, state: State, keyed: Keyed, amounts: ScoreFormat) -> KeyPart:
     return KeyPart(
-        keyed.key,
+        caller.private(keyed.key),
         rfc3339(keyed.at_ms),
         *_writer(state, keyed.inc),
         amounts.show(keyed.amount),

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import hmac
 from typing import Any
 
 import msgspec
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import ScoringRule
@@ -21,11 +24,15 @@ from agent.replica.state import State
 from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import Context, Request, action
 from agent.service.paging import MemberRead, PageCell, check_open, find_cells, read_page
+from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot
 
 
 class ResultAnswer(msgspec.Struct):
-    """A stored result, with its event time, acceptance time and retraction status."""
+    """A stored result, with its event time, acceptance time and retraction status.
+
+    `key` is empty without the `admin` scope.
+    """
 
     key: str
     score: Score
@@ -74,8 +81,9 @@ class ListResults(MemberRead):
 async def list_results(context: Context, request: ListResults) -> ResultsAnswer:
     """List a member's stored results."""
     board_window, member, spaces, fresh = find_cells(context.services, request, _check_keeps)
-    cursor, limit = request.cursor, request.limit
-    start = b"" if cursor is None else key_bytes(cursor)
+    cursor, limit, caller = request.cursor, request.limit, context.caller
+    cipher = None if caller.has_scope("admin") else _cursor_cipher(context.services)
+    start = b"" if cursor is None else _key_in(cursor, cipher)
     rule = board_window.board.scoring
 
     def read(snapshot: SqliteSnapshot) -> tuple[list[ResultAnswer], bytes | None]:
@@ -83,12 +91,33 @@ async def list_results(context: Context, request: ListResults) -> ResultsAnswer:
         return [result_answer(snapshot, rule, member, cell) for cell in page.cells], page.next
 
     results, following = await context.services.async_store.read(read)
+    for each in results:
+        each.key = caller.private(each.key)
     return ResultsAnswer(
         **window_fields(board_window, fresh),
         member=request.member,
         results=results,
-        next=None if following is None else following.decode(errors="replace"),
+        next=None if following is None else _cursor_of(following, cipher),
     )
+
+
+def _cursor_cipher(services: Services) -> AESSIV:
+    """A cursor is a key, so it is encrypted for a caller that may not see keys."""
+    return AESSIV(hmac.digest(services.secrets.current()[0], b"tallyring results cursor", "sha256"))
+
+
+def _cursor_of(key: bytes, cipher: AESSIV | None) -> str:
+    return key.decode(errors="replace") if cipher is None else cipher.encrypt(key, None).hex()
+
+
+def _key_in(cursor: str, cipher: AESSIV | None) -> bytes:
+    if cipher is None:
+        return key_bytes(cursor)
+    try:
+        return cipher.decrypt(bytes.fromhex(cursor), None)
+    except (ValueError, InvalidTag):
+        hint = "pass `next` from a page unchanged; a key as the cursor needs the `admin` scope"
+        raise Malformed(f"cursor: {cursor[:40]!r} is not a valid cursor", hint=hint) from None
 
 
 def result_answer(

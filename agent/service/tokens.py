@@ -41,6 +41,10 @@ class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Whether the token grants a scope. `write` includes `submit`."""
         return scope in self.scopes or (scope == "submit" and "write" in self.scopes)
 
+    def private(self, text: str) -> str:
+        """A reason, a moderator's name or an idempotency key; empty without the `admin` scope."""
+        return text if "admin" in self.scopes else ""
+
     def allows(self, board: str) -> bool:
         """Whether the token may be used on a board."""
         return self.boards == "*" or fnmatchcase(board, self.boards)

@@ -20,7 +20,10 @@ from cluster.commands.terminal import Table, plural, safe, say, show_table
 )
 @api_options
 def explain(api: Api, board: str, member: str, window: str | None) -> None:
-    """Explain MEMBER's score on BOARD: each cell and idempotency key, with region and time."""
+    """Explain MEMBER's score on BOARD: each cell and idempotency key, with region and time.
+
+    Keys, reasons and moderators' names need a token with the admin scope.
+    """
     answer = api.get(f"/v1/explain/{segment(board)}/{segment(member)}", window=window)
     api.show(answer, lambda: _head(answer))
     if api.as_json:
@@ -67,15 +70,19 @@ def _keys(answer: dict[str, Any]) -> Table:
     for key in answer["keys"]:
         note = "duplicate from another region" if key["taken_out"] else ""
         who = key["region"] or "", key["agent"] or ""
-        made.add_row(safe(key["key"]), *who, to_text(key["amount"]), key["at"], note)
+        made.add_row(safe(key["key"]) or "(hidden)", *who, to_text(key["amount"]), key["at"], note)
     return made
 
 
+def _attribution(change: dict[str, Any]) -> str:
+    """Who made a change and why, which only a token with the `admin` scope learns."""
+    by = f" by {safe(change['by'])}" if change.get("by") else ""
+    return f"{by}: {safe(change['reason'])}" if change.get("reason") else by
+
+
 def _correction(part: dict[str, Any]) -> str:
-    by = f" by {safe(part['by'])}" if "by" in part else ""
-    reason = f": {safe(part['reason'])}" if "reason" in part else ""
     at = f" at {part['at']}" if part["at"] else ""
-    return f"score {part['kind']}{at}{by}{reason}"
+    return f"score {part['kind']}{at}{_attribution(part)}"
 
 
 def _lines(answer: dict[str, Any]) -> list[str]:
@@ -84,10 +91,11 @@ def _lines(answer: dict[str, Any]) -> list[str]:
     for ban in answer["bans"]:
         where = ban["board"] or "all boards"
         until = f" until {ban['until']}" if ban["until"] else ""
-        lines.append(f"banned on {where}{until} by {safe(ban['by'])}: {safe(ban['reason'])}")
+        lines.append(f"banned on {where}{until}{_attribution(ban)}")
     if out := answer.get("disqualification"):
-        by = "after a ban expired" if out["by"] == "until" else f"by {safe(out['by'])}"
-        lines.append(f"disqualified at {out['since']} {by}: {safe(out['reason'])}")
+        if out["by"] == "until":
+            out = out | {"by": "", "since": f"{out['since']} after a ban expired"}
+        lines.append(f"disqualified at {out['since']}{_attribution(out)}")
     others = [
         f"{window['window']} {to_text(window['score'])}"
         for window in answer["windows"]

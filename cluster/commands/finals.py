@@ -301,7 +301,8 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
             ", without " + ", ".join(map(safe, signed["without"])) if signed["without"] else ""
         )
         why = f": {safe(signed['reason'])}" if signed["reason"] else ""
-        lines.append(f"started at {signed['began_at']} by {safe(signed['by'])}{without}{why}")
+        by = f" by {safe(signed['by'])}" if signed["by"] else ""
+        lines.append(f"started at {signed['began_at']}{by}{without}{why}")
     if signed["mode"] == "deadline":
         lines.append(f"certified by a majority without {', '.join(map(safe, signed['without']))}")
     lines += [_other(signed["version"], certificate) for certificate in answer["history"]]

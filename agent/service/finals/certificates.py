@@ -14,7 +14,8 @@ from agent.crdt.total import NEVER_MS
 from agent.entry import rfc3339
 from agent.finals.progress import CertificationProgress
 from agent.service.answers import answer_from, time_text
-from agent.service.services import Services
+from agent.service.dispatch import Context
+from agent.service.tokens import Token
 
 Mode = Literal["unanimous", "override", "deadline"]
 _NO_OVERRIDE = Override(0, NEVER_MS, (), "", "")
@@ -26,7 +27,8 @@ class CertificateAnswer(msgspec.Struct):
     mode: `unanimous`; `deadline` if a majority certified it after the window's `certify_after`; or
         `override` if an operator or the end of a timed review started this version.
     without: the agents that the deadline or the override excluded.
-    reason, by, began_at: an override's reason, token name and time.
+    reason, by, began_at: an override's reason, token name and time. The first two are empty without
+        the `admin` scope.
     members: the number of rows.
     agents: the agents required to agree, or their count if the names are too long to store.
     certified_at: when each agent certified or adopted this version.
@@ -63,8 +65,10 @@ class PendingFinal(msgspec.Struct):
     progress: CertificationProgress | UnsetType = UNSET
 
 
-def certificate_answer(final: Final, certificate: Certificate) -> CertificateAnswer:
-    """A certificate as answers show it."""
+def certificate_answer(
+    final: Final, certificate: Certificate, caller: Token | None = None
+) -> CertificateAnswer:
+    """A certificate as responses show it. Without a caller, `reason` and `by` are empty."""
     begun = [each for (number, _), each in final.overrides.items() if number == certificate.version]
     agents = certificate.agents if isinstance(certificate.agents, tuple) else ()
     # Versions that an older agent began keep the header that was signed for them.
@@ -82,8 +86,8 @@ def certificate_answer(final: Final, certificate: Certificate) -> CertificateAns
         if certificate.absent
         else "unanimous",
         without=certificate.absent or override.without,
-        reason=override.reason,
-        by=override.by,
+        reason=caller.private(override.reason) if caller else "",
+        by=caller.private(override.by) if caller else "",
         began_at=time_text(override.at_ms),
         order=UNSET,
         score_format=UNSET if certificate.score_format.plain else certificate.score_format,
@@ -95,12 +99,14 @@ def certificate_answer(final: Final, certificate: Certificate) -> CertificateAns
     )
 
 
-def history_of(final: Final, shown: Certificate) -> list[CertificateAnswer]:
+def history_of(final: Final, shown: Certificate, caller: Token) -> list[CertificateAnswer]:
     """The other certified versions, newest first; both versions of a conflict."""
-    return [certificate_answer(final, each) for each in final.lists if each[:2] != shown[:2]]
+    return [
+        certificate_answer(final, each, caller) for each in final.lists if each[:2] != shown[:2]
+    ]
 
 
-def pending_of(services: Services, space: bytes, final: Final) -> PendingFinal | None:
+def pending_of(context: Context, space: bytes, final: Final) -> PendingFinal | None:
     """The version that an override began and that is not certified yet."""
     override = final.override
     if override is None or final.certified_by(()):
@@ -108,7 +114,9 @@ def pending_of(services: Services, space: bytes, final: Final) -> PendingFinal |
     return answer_from(
         PendingFinal,
         override,
+        reason=context.caller.private(override.reason),
+        by=context.caller.private(override.by),
         began_at=rfc3339(override.at_ms),
-        waits_for=services.certifier.waits_for(space, final),
-        progress=services.certifier.progress(space) or UNSET,
+        waits_for=context.services.certifier.waits_for(space, final),
+        progress=context.services.certifier.progress(space) or UNSET,
     )

@@ -31,6 +31,7 @@ from agent.service.finals.certificates import certificate_answer
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import RequestedFinal, VersionRequest, find_version, is_cached
 from agent.service.finals.names import SEPARATOR
+from agent.service.tokens import Token
 from agent.shards import ring_name
 from agent.store.lists.list_file import ListReader, Summary
 
@@ -133,7 +134,7 @@ async def read_export_chunk(context: Context, request: ExportFinal) -> ExportChu
         return ExportChunk(hash_)
 
     def read(reader: ListReader) -> ExportChunk:
-        header = _header(ring, requested, certificate, reader.summary)
+        header = _header(context.caller, ring, requested, certificate, reader.summary)
         if request.shard:
             header = _without_rows(header, request.shard)
         numbers = range(header.members)[request.offset : _chunk_end(request.offset)]
@@ -157,9 +158,10 @@ def _row_line(reader: ListReader, number: int, certificate: Certificate) -> RowL
 
 
 def _header(
-    ring: str, requested: RequestedFinal, certificate: Certificate, summary: Summary
+    caller: Token, ring: str, requested: RequestedFinal, certificate: Certificate, summary: Summary
 ) -> HeaderLine:
-    shown, (rewards, parts, _) = certificate_answer(requested.final, certificate), summary.header
+    shown = certificate_answer(requested.final, certificate, caller)
+    rewards, parts, _ = summary.header
     rewards_differ = any(part.rewards != rewards for part in parts)
     return HeaderLine(
         format=FORMAT,
