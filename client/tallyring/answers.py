@@ -41,7 +41,7 @@ class Written:
 
     score: the member's new score, by window ID.
     position: the write's position, for `after=` on reads.
-    region: URL of the agent that accepted the write. Reads with `after=` try it first.
+    region: URL of the accepting agent, without credentials. Reads with `after=` try it first.
     queued: no region accepted the write, so it is in the outbox. The other fields are empty.
     duplicate: the idempotency key was already counted, at `counted_at`.
     late: windows that contain the entry's time but are closed.

@@ -1,5 +1,6 @@
 """The Python client behind proxies, and with files that are not its outbox."""
 
+import pickle
 import sqlite3
 from contextlib import asynccontextmanager, closing
 
@@ -8,6 +9,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from tallyring import AsyncClient, Entry, Refused, TallyringError
 from tallyring._outbox.outbox import Outbox
+from tallyring.redis.url import RedisUrl
 
 from tests.waiting import eventually
 
@@ -121,3 +123,30 @@ async def test_another_outbox_is_reported_once_its_worker_exits(tmp_path, caplog
 
 def test_a_key_without_a_time_stays_valid():
     assert Entry("b", "ann", add=1, key="match-7").document().keys() >= {"key", "at"}
+
+
+async def test_no_result_error_or_log_has_the_password_of_a_url(caplog):
+    async def respond(request):
+        assert request.headers["Authorization"].startswith("Basic ")
+        if "/missing/" in request.path:
+            return web.Response(status=401)
+        counter = {"name": "c", "value": 1, "previous": 0, "changed": True}
+        live = {"url": "/live", "expires_at": "2030-01-01T00:00:00Z"}
+        entries = {"entries": [{"member": "ann"}], "position": "1.1"}
+        return web.json_response(counter | live | entries)
+
+    caplog.set_level("DEBUG", "tallyring")
+    async with RawTestServer(respond) as server:
+        url = server.make_url("")
+        async with AsyncClient(str(url.with_user("ann").with_password("hunter2"))) as client:
+            results = [
+                await client.add("b", "ann"),
+                await client.live_url("b"),
+                await client.set_counter("c", 1),
+            ]
+            assert [each.region for each in results] == [str(url)] * len(results)
+            with pytest.raises(Refused) as error:
+                await client.add("missing", "ann")
+            shown = [f"{each} {each!r} {pickle.dumps(each)}" for each in (*results, error.value)]
+            assert "hunter2" not in f"{shown} {client!r} {caplog.text}"
+    assert "hunter2" not in repr(RedisUrl.parse("redis://:hunter2@127.0.0.1"))

@@ -32,6 +32,9 @@ class Endpoint(NamedTuple):
     tunnel_headers: Mapping[str, str] | None = None
     connector_proxy: URL | None = None
 
+    def __repr__(self) -> str:
+        return f"Endpoint({self.url!r})"  # error trackers print the variables of a traceback
+
 
 def endpoint_of(region_url: str, token: str | None) -> Endpoint:
     """Raises ValueError for an invalid URL. Credentials in the URL take the token's place."""

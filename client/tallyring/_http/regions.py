@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Literal, TypeAlias
 
@@ -56,7 +56,7 @@ RedisRead: TypeAlias = Literal["ranks", "lookup"]
 class Region:
     """A region's URL and its health, which all calls share."""
 
-    url: str
+    url: str = field(repr=False)
     takes_writes: bool = False  # a region has one health record for reads, and one for writes
     failures: int = 0  # consecutive
     failed_at: float = -inf
@@ -66,11 +66,10 @@ class Region:
     alternative_at: float = -inf  # until then, `alternatives` skips it
     needs_probe: bool = False  # calls prefer other regions until it responds
     probe_at: float = -inf  # until then, no second probe starts
+    name: str = field(init=False)  # its URL for results and messages, without credentials
 
-    @property
-    def name(self) -> str:
-        """Its URL for messages, without credentials."""
-        return without_credentials(self.url)
+    def __post_init__(self) -> None:
+        self.name = without_credentials(self.url)
 
     def failed(
         self, now: float, began_at: float, *, timed_out: bool, read: RedisRead | None = None
@@ -152,7 +151,7 @@ class Call:
         repeatable: whether it may be resent after an attempt whose outcome is unknown.
         ranks: whether it reads ranks.
         retry_rate_limited: whether to wait for a rate limit, instead of raising at once.
-        first: the URL of a region to prefer to the first in the list.
+        first: the name of a region to prefer to the first in the list.
 
     region: the region of the latest attempt.
     reserve_s: a call stops waiting in a queue this long before its deadline. A later attempt would
@@ -171,7 +170,7 @@ class Call:
         retry_rate_limited: bool = True,
         first: str = "",
     ) -> None:
-        self._regions = sorted(regions, key=lambda region: region.url != first)
+        self._regions = sorted(regions, key=lambda region: region.name != first)
         self.deadline = now + timeout_s  # may be changed between attempts
         self._timeout_s, self._deadline_max = timeout_s, self.deadline + IN_PROGRESS_S
         self._wait_max_s = wait_max_s

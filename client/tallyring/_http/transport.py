@@ -346,7 +346,7 @@ class Transport:
                 call.failed(region, error, monotonic())
                 continue
             moves.begin(better[0], monotonic())
-            call = self.call(inf, ranks=True, first=better[0].url)
+            call = self.call(inf, ranks=True, first=better[0].name)
             if including is not None:
                 late_at = monotonic() + wait_s
 

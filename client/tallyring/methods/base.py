@@ -205,7 +205,7 @@ class BaseClient:
         self._started()
         call = self._transport.call(self._timeout_s, writes=is_write(method, path))
         response = await self._transport.answer(call, method, path, body, query)
-        return {**response, "region": call.region.url}
+        return {**response, "region": call.region.name}
 
     async def _items_by_cursor(
         self,

@@ -133,7 +133,7 @@ class WriteMethods(BaseClient):
         query = {**query, **rank_query(rank, call.deadline)}
         response = await self._transport.answer(call, method, path, None, query)
         kind = RankedWritten if "rank" in response else Written
-        return answer(kind, {**response, "region": call.region.url})
+        return answer(kind, {**response, "region": call.region.name})
 
     async def count(
         self,

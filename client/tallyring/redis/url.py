@@ -32,6 +32,9 @@ class RedisUrl(NamedTuple):
     connections_max: int | None
     options: dict[str, Any]
 
+    def __repr__(self) -> str:
+        return f"RedisUrl({self.kind!r}, {self.addresses})"  # the other fields have passwords
+
     @classmethod
     def parse(cls, url: str) -> RedisUrl:
         """Raise ValueError unless the installed redis-py can connect with a URL."""
