@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 
 import structlog
@@ -168,14 +169,24 @@ class ExchangeServer:
         times, behind = peers.times(), peers.behind()
         dropping = peers.dropping()
 
-        def build(snapshot: exchange.LogSnapshot) -> tuple[exchange.Reply, bytes]:
+        def build(
+            snapshot: exchange.LogSnapshot, request: exchange.Request = request
+        ) -> tuple[exchange.Reply, bytes]:
             reply = exchange.build_reply(
                 snapshot, me, request, view, times, machine_ms, self._limits, behind
             )
             reply = replace(reply, root=0) if dropping else reply
             return reply, wire.pack_reply(reply)
 
-        reply, payload = await peers.async_store.read_log(build)
+        try:
+            reply, payload = await peers.async_store.read_log(build)
+        except DamagedCell as error:
+            if push is not None:
+                raise
+            # A caller pushes only after a reply. Its rows may include the address for the repair.
+            peers.found_damage(error.key)
+            probe = replace(request, digest=b"", vv=None)
+            reply, payload = await peers.async_store.read(partial(build, request=probe))
         peers.answered(request, reply)
         link = peers.link_of(name)
         if link is not None:

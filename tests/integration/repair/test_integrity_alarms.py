@@ -8,15 +8,12 @@ import shutil
 from contextlib import AsyncExitStack
 from functools import partial
 
-import msgspec
 import pytest
 import structlog
 
 from agent.finals.steps import DISAGREE_S
-from agent.service.admin.import_cells import ImportRows, import_rows
 from agent.service.admin.ring_changes import RemoveRequest, remove
 from agent.store.lock import DATABASE
-from cluster.commands.cell_import import compare
 from cluster.local_ring.agent import free_port
 from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.file_damage import edit
@@ -29,6 +26,7 @@ from tests.integration.fixtures.operator_rig import (
     audit_and_repair,
     call,
     correct,
+    import_database,
     skip_time,
 )
 from tests.integration.fixtures.ring_rig import DAY, entry, put_back, ring_of, writes_alone
@@ -118,6 +116,23 @@ async def test_corrupt_cell_waits_for_a_peer_or_an_audit(tmp_path, start, waits_
         assert ("tail_lost" in alarms_of(b.services).names) != waits_for_peer
 
 
+@pytest.mark.parametrize("seed", ["a", "b"])
+async def test_corrupt_cell_is_repaired_after_both_agents_have_moved(tmp_path, seed):
+    async with running(tmp_path, "a") as a, running(tmp_path, "b", [a.url]) as b:
+        await a.add("ann", 5)
+        await b.add("bob", 3)
+        await idle()
+    corruption = "UPDATE cells SET major = 1234567, minor = 1 WHERE member = ?"
+    assert edit(tmp_path / "b" / DATABASE, corruption, b"ann")
+    ports = {name: free_port() for name in "ab"}
+    start = partial(running, tmp_path, options=Options(shard=Shard(0, 1, ports)))
+    seeds = {name: [f"http://127.0.0.1:{ports[seed]}"] for name in "ab" if name != seed}
+    async with start("b", seeds.get("b"), repairs=True) as b, AsyncExitStack() as stack:
+        async with following_advice("damaged", "bring any unreachable agent back", alarm_reader(b)):
+            await stack.enter_async_context(start("a", seeds.get("a")))
+        await assert_total([b], "ann", 5, "counters")
+
+
 async def test_agent_recovers_its_rolled_back_writes_by_itself(ring):
     """Agent c has the lost writes from b. A peer that read them from a would say so first."""
     await ring.start("c")
@@ -179,19 +194,6 @@ async def test_clone_that_wrote_as_the_original_rejoins_under_its_own_name(tmp_p
         await a.add("m", 1)
         await assert_total([a, b, c], "m", 211, "counters")
         assert [alarms_of(agent.services).names for agent in (a, b, c)] == [set()] * 3
-
-
-async def import_database(agent, path):
-    """What `tallyring import --quarantine` does."""
-    requests = []
-
-    def collect(body):
-        requests.append(msgspec.convert(body, ImportRows))
-        return {"changed": 0, "greater": []}
-
-    compare(path, collect, dry_run=False, shown_max=0, report_progress=lambda *_: None)
-    for cells in requests:
-        await call(agent, import_rows, cells=cells)
 
 
 async def test_retry_that_a_late_import_counts_twice_is_corrected(ring):
