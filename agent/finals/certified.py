@@ -49,7 +49,7 @@ class CertifiedWindows:
             self.in_review.add(space)
         else:
             self.in_review.discard(space)
-        if final.is_deleted or not final.conflict:
+        if not final.has_unsettled_conflict:
             self.conflicts.discard(space)
         elif space not in self.conflicts:
             self.conflicts.add(space)

@@ -34,6 +34,8 @@ versions used o and Z for the rows of a single shard (agent/finals/conversion).
     Z version agent      (1, ms, `Certificate.packed`)
     Z version !agent     (1, 0, empty): that version omits this agent and lacks its entries
     Z version +          (1, ms, empty): this version and all later ones are released
+    Z version *count     (1, ms, empty): an operator has settled a conflict that cannot be revised,
+                         when the window had this many lists and omissions
     W version =          (1, ms, empty): since then, every shard has the entries of the agents that
                          this version excludes
     w 0 !                (1, 0, empty): the window's per-shard certificates have been converted
@@ -71,6 +73,7 @@ VERSION_BYTES = 4
 OMITTED = "!"  # never part of an agent name
 RETURNED = "="
 APPROVED = "+"
+SETTLED = "*"
 BY_MAJORITY = "majority"
 KNOWN_BYTES = 4  # of each hash that an override knew
 KNOWN_MAX = 16
@@ -247,6 +250,7 @@ class Final:
     omissions: (version, agent) for each agent with entries that a version omits.
     returns: by version, since when all shards have the entries of the agents that it excludes.
     approvals: by version, when it was approved or released by time.
+    settled: the (version, `settlement`) of each conflict that an operator has settled.
     absent: the agents that this agent leaves out because the deadline has passed; not replicated.
     is_deleted: see `State.deletes_lists`. The certificates remain.
     """
@@ -258,6 +262,7 @@ class Final:
     omissions: set[tuple[int, str]] = field(default_factory=set)
     returns: dict[int, int] = field(default_factory=dict)
     approvals: dict[int, int] = field(default_factory=dict)
+    settled: set[tuple[int, str]] = field(default_factory=set)
     absent: tuple[str, ...] = ()
     is_deleted: bool = False
 
@@ -285,6 +290,8 @@ class Final:
             self.omissions.add((version, name.removeprefix(OMITTED)))
         elif name == APPROVED:
             self.approvals[version] = minor
+        elif name.startswith(SETTLED):
+            self.settled.add((version, name))
         elif name == RETURNED:
             self.returns[version] = minor
         elif (certificate := _certificate_in(version, content)) is not None:
@@ -378,6 +385,19 @@ class Final:
         if any(version == newest.version for version, _ in self.omissions):
             return True
         return not all(self._replaces(newest, other) for other in self.lists)
+
+    @property
+    def settlement(self) -> str:
+        """The name of the mark that settles the conflict. Any further evidence changes it."""
+        return f"{SETTLED}{len(self.lists) + len(self.omissions)}"
+
+    @property
+    def has_unsettled_conflict(self) -> bool:
+        """Whether a conflict still needs an operator."""
+        newest = self.in_force
+        if newest is None or self.is_deleted or not self.conflict:
+            return False
+        return (newest.version, self.settlement) not in self.settled
 
     def _replaces(self, newest: Certificate, other: Certificate) -> bool:
         """Whether an operator or an agent of the newest version knew of another list."""

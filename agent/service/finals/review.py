@@ -12,7 +12,8 @@ from agent.boards.windows.retention_marks import window_fields
 from agent.crdt.space import decode_space
 from agent.errors import IN_PROGRESS, Changed, Conflict, Unavailable
 from agent.finals.reviews import Blocker, Review
-from agent.replica.final_marks import AddMarks, approval_cell
+from agent.finals.steps import gets_final
+from agent.replica.final_marks import AddMarks, approval_cell, settlement_cell
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.lookup import (
@@ -83,7 +84,8 @@ class ListReviews(Request):
 class Approval(msgspec.Struct, forbid_unknown_fields=True):
     """The `hash` of the final standings that were reviewed.
 
-    as_is: release them even if they need a revision, or cannot be checked.
+    as_is: release them even if they need a revision, or cannot be checked. If they have a conflict
+        that can no longer be revised, this also clears its `final_conflict` alarm.
     """
 
     hash: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
@@ -169,6 +171,8 @@ async def approve_final(context: Context, request: ApproveFinal) -> ReviewAnswer
             f"hash: {review.window} is now version {review.version}, with the hash {review.hash}",
             hint="review that version, and approve its hash",
         )
+    if request.approval.as_is:
+        await _settle_conflict(context, requested, current.version)
     if not review.held:
         return review
     blocker, as_is = review.blocked_by, request.approval.as_is
@@ -188,3 +192,16 @@ async def approve_final(context: Context, request: ApproveFinal) -> ReviewAnswer
     return msgspec.structs.replace(
         review, held=False, release_at=None, blocked_by=None, waits_for=[], overdue=False
     )
+
+
+async def _settle_conflict(context: Context, requested: RequestedFinal, version: int) -> None:
+    """Record that an operator has dealt with a conflict, if a revision is no longer possible."""
+    services, space, final = context.services, requested.space, requested.final
+    state = services.queue.state
+    if final.has_unsettled_conflict and not gets_final(space, state):
+        mark = settlement_cell(
+            state.shard, space, version, final.settlement, services.board_now_ms()
+        )
+        await services.queue.submit(AddMarks((mark,)))
+        fields = {**window_fields(space), "by": context.caller.name}
+        structlog.get_logger().info("finals_conflict_settled", **fields)

@@ -154,7 +154,7 @@ async def test_certificate_that_omits_a_writer_is_a_conflict_until_revised():
         await final(regions, "a", total=21, conflict=False)
 
 
-async def test_conflict_outlives_the_entries_until_the_standings_are_deleted():
+async def test_conflict_outlives_the_entries_until_it_is_settled():
     async with stopped_agents("a", "b", links=True) as regions:
         await certify_without_a_writer(regions, "best")
         await regions.set_clock(at(days=5))
@@ -162,11 +162,14 @@ async def test_conflict_outlives_the_entries_until_the_standings_are_deleted():
         await regions.ring.stop("a")
         await regions.start("a")
         assert (await final(regions, "a"))["conflict"]
-        advice = "set the window option keep_finals"
-        async with following_advice("final_conflict", advice, regions.alarm_reader("a")):
+        advice = "run 'tallyring approve --as-is'"
+        async with (
+            following_advice("final_conflict", advice, regions.alarm_reader("a")),
+            following_advice("final_conflict", advice, regions.alarm_reader("b")),
+        ):
             assert "expired" in await Cli(regions.ring["a"]).fails("certify", "b", DAY, "--revise")
-            await regions.update("b", windows=[DAYS[0] | {"keep_finals": "3d"}])
-        assert (await regions.ask("a", "GET", f"{WINDOW}/final"))[0] == 410
+            await Cli(regions.ring["a"]).says("approve", "b", DAY, "--as-is")
+        assert (await final(regions, "a"))["conflict"]
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
