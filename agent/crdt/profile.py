@@ -22,6 +22,8 @@ from agent.limits import DATA_BYTES_MAX
 
 PROFILE_SLOT = slot_of_one(Kind.LATEST)
 DELETED = b""
+MERGED_AWAY: Value = (hybrid_clock.LATEST, 1, DELETED)
+"""The deletion of a merged guest's profile. It wins over every write, even a later one."""
 _PAIR, _NIL = b"\x92", b"\xc0"  # msgpack
 
 

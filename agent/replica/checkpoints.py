@@ -31,6 +31,7 @@ class Checkpoint(IntEnum):
     SKIPPED_UNTIL = -10  # a merge of the backups up to this time had to skip writes
     REWRITE_DUE = -11  # when erasures have the database rewritten next, in ms since 1970
     REWRITE_RESTED = -12  # when the rest after the last large rewrite ends, in ms since 1970
+    GUESTS_PURGED = -13  # 1 once a purge has searched guests' profiles, which 0.10.0 did not
 
     def of(self, state: State) -> int:
         """The stored value; 0 if there is none, or if the file was copied from another agent."""

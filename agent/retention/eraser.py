@@ -27,6 +27,7 @@ from agent.crdt.space import ERASED_SPACE
 from agent.errors import StoreError
 from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.collection import ConfirmErasures, ForgetNames
+from agent.replica.profiles import DeleteGuestProfiles
 from agent.replica.state import State
 from agent.retention.cutoff import Cutoff
 from agent.retention.older_copies import older_copies
@@ -36,6 +37,7 @@ from agent.store.async_store import AsyncStore
 from agent.store.commit_queue import CommitQueue
 from agent.store.lists.old_rows import remove_names
 from agent.store.own_log import changes_in
+from agent.store.profiles import has_profiles
 from agent.store.snapshot import SqliteSnapshot
 
 logger = structlog.get_logger()
@@ -143,6 +145,8 @@ class Eraser:
             raise
         for start in range(0, len(left.cells), DROP_CELLS):
             await self._drop(left.cells[start : start + DROP_CELLS])
+        if left.guests:
+            await self._queue.submit(DeleteGuestProfiles(left.guests))
         if left.chunk is not None:
             await self._remove_from_old_rows(left, purge.erased)
         if not self._damaged.isdisjoint(left.cells):
@@ -155,6 +159,7 @@ class Eraser:
             if not purge.is_whole:  # a later one finds the rest again
                 return None
             if state is not None:
+                await self._queue.submit(SetCheckpoints({Checkpoint.GUESTS_PURGED: 1}))
                 self._end_pass(state, has_changes=True)
                 await self.advance()
         return left.looked / SCAN_CELLS_PER_S
@@ -218,8 +223,15 @@ class Eraser:
                     names.append(row.body)
         if has_key and len(names) < len(state.erased):  # older tombstones may match only now
             return Purge(state.erased, None, self._lists), state, True
-        self._has_nameless = has_nameless
-        return Purge(state.erased, names, self._lists) if names else None, state, has_changes
+        # Erasures that 0.10.0 has purged may have left display names under guests.
+        repeats = (
+            self._confirmed > 0
+            and not Checkpoint.GUESTS_PURGED.of(state)
+            and has_profiles(snapshot)
+        )
+        self._has_nameless = has_nameless or repeats
+        is_needed = names or repeats
+        return Purge(state.erased, names, self._lists) if is_needed else None, state, has_changes
 
     def _end_pass(self, state: State, *, has_changes: bool) -> None:
         self._known, self._searched, self._before_cutoff = state.erased, state.lsn, None
@@ -275,7 +287,8 @@ class Eraser:
                 "copies",
                 f"older copies of the database remain ({copies[0]}{more})",
                 "after a split, run 'tallyring ring split --config FILE --clean'; delete those that"
-                " a restore left; snapshots expire automatically",
+                " a restore or a rejoin left, once no removed_data alarm names them; snapshots"
+                " expire automatically",
             )
         else:
             self.waits.clear("copies")

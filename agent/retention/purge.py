@@ -2,7 +2,8 @@
 
 Cells with a known name as member are found by `Snapshot.locate`. Where the name may be an actor
 or a candidate, and everywhere if the tombstone has dropped the name, each cell is read. Names are
-also in the lists of final standings, whose rows keep their digests.
+also in the lists of final standings, whose rows keep their digests. A user's display name may
+also be in the profile of a guest that was merged into it.
 
 The file is read in bounded steps, each in a snapshot of its own. No cell that an erasure forbids is
 accepted once its tombstone is here, so the part that was read stays clean.
@@ -11,17 +12,19 @@ accepted once its tombstone is here, so the part that was read stays clean.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from agent.boards.erasures import Erasures
 from agent.boards.finals.rows import CHUNK_ROWS, unpack_chunk
 from agent.crdt.cell import Key, MemberKey, Row
-from agent.crdt.fingerprint import Stored, is_row
+from agent.crdt.fingerprint import Stored, is_row, is_value
 from agent.crdt.group import DIVISIONS_MEMBER
+from agent.crdt.merge_record import ALL_BOARDS, merged_into, scopes_in
+from agent.crdt.profile import MERGED_AWAY, PROFILE_SLOT
 from agent.crdt.sketch import SKETCH_MEMBER
 from agent.crdt.slot import KINDS_OF_KEY, TALLIED_KINDS, Kind
-from agent.crdt.space import ERASED_SPACE, is_own, shape_prefix
+from agent.crdt.space import ERASED_SPACE, PROFILES_SPACE, is_own, shape_prefix
 from agent.crdt.tier import is_tiers_space
 from agent.limits import SLOT_BYTES_MAX
 from agent.scheduling.pace import Pace
@@ -33,6 +36,7 @@ from agent.store.snapshot import SqliteSnapshot
 PAGE_CELLS = 1_000  # read in one step
 SPACES_MAX = 1_000  # searched in one step
 PROBES_PER_CELL = 10  # of `Snapshot.locate`, which cost as much as reading one cell
+GUESTS_MAX = 100  # whose profiles one transaction deletes
 LISTS_STEP_S = 0.02
 LAST_SLOT = b"\xff" * (SLOT_BYTES_MAX + 1)
 _START = (b"", b"")
@@ -70,12 +74,14 @@ class PurgeStep(NamedTuple):
     cells: to be deleted.
     looked: how many cells, spaces or rows the step has read.
     chunk: rows that an older version stored, if they hold erased names. ids: of their tombstones.
+    guests: members whose profiles are to be deleted.
     """
 
     cells: list[Key]
     looked: int
     chunk: OldChunk | None = None
     ids: frozenset[bytes] = frozenset()
+    guests: Sequence[bytes] = ()
 
 
 class CellSearch:
@@ -149,13 +155,51 @@ class CellSearch:
         return named and is_row(row) and self._erased.forbids(row)
 
 
+class GuestSearch:
+    """One pass over the profiles, for the guests that may have an erased user's display name.
+
+    A guest's record has only a hash of its user. After a merge of some boards, that is compared
+    with each name. After a merge of all boards, the guest must have no profile, whoever its user
+    is. Version 0.10.0 left such profiles, and the user's name may have been dropped since.
+    """
+
+    def __init__(self, names: Collection[bytes]) -> None:
+        self._names, self._after = names, b""
+        self.done = False
+
+    def step(self, snapshot: SqliteSnapshot) -> PurgeStep:
+        """As `CellSearch.step`."""
+        members = snapshot.members_after(PROFILES_SPACE, self._after, PAGE_CELLS)
+        self.done = not members
+        guests, probes = list[bytes](), 0
+        for member, slots in members:
+            self._after = member
+            probes += len(slots)
+            cells = {slot: value for slot, value in slots if is_value(value)}
+            _, _, profile = cells.get(PROFILE_SLOT, MERGED_AWAY)
+            if not profile or not (scopes := scopes_in(cells)):
+                continue
+            if ALL_BOARDS in scopes or any(
+                merged_into(member, user, scope).keys() <= cells.keys()
+                for user in self._names
+                for scope in scopes
+            ):
+                guests.append(member)
+            probes += len(self._names) * len(scopes)
+            if probes >= PAGE_CELLS * PROBES_PER_CELL or len(guests) == GUESTS_MAX:
+                break
+        return PurgeStep([], probes // PROBES_PER_CELL, guests=guests)
+
+
 class Purge:
-    """A `CellSearch`, followed by a pass over old rows and the lists. It changes only the lists."""
+    """Searches cells, guests' profiles, old rows and the lists. It changes only the lists."""
 
     def __init__(
         self, erased: Erasures, names: Collection[bytes] | None, lists: ListFolder
     ) -> None:
         self.erased, self.cells = erased, CellSearch(erased, names)
+        users = [each.name for each in erased.unfinished() if each.name] if names is None else names
+        self._guests = GuestSearch(users)
         self._lists = lists.erasing(erased, names, Pace())
         self._rowid: int | None = 0  # of the old chunk that was read last; None after all
         self.done = False
@@ -165,6 +209,8 @@ class Purge:
         """As `CellSearch.step`."""
         if not self.cells.done:
             return self.cells.step(snapshot)
+        if not self._guests.done:
+            return self._guests.step(snapshot)
         if self._rowid is not None:
             return self._read_old_chunk(snapshot, self._rowid)
         until_s = time.monotonic() + LISTS_STEP_S

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Annotated, NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
@@ -24,7 +24,7 @@ from agent.replica.member_merges import (
     WriteMerge,
     slidings_over,
 )
-from agent.replica.merge_plans import Plan, Planner, TierPlan, Transfer, unsearched
+from agent.replica.merge_plans import Plan, Planner, TierPlan, unsearched
 from agent.scheduling.pace import Pace
 from agent.service.dispatch import Context, ReadAfter, action
 from agent.service.services import Services
@@ -141,7 +141,7 @@ async def merge_member(context: Context, request: MergeMember) -> MergeAnswer:
         if request.dry_run:
             position = services.position(services.queue.state)
         else:
-            position = await merge.run(plan.transfers())
+            position = await merge.run(plan)
     return MergeAnswer(
         member=request.member,
         into=request.merge.into,
@@ -245,9 +245,10 @@ class _Merge:
                 board, sliding = window.board.name, _sliding_names(window)
                 yield MovedScore(board, window.window.id, amount, old, new, sliding)
 
-    async def run(self, transfers: Sequence[Transfer]) -> str:
+    async def run(self, plan: Plan) -> str:
         """Write the plan. The position covers an earlier merge too, even if nothing is left."""
         services, pair, pace, positions = self._services, self._pair, Pace(), list[str]()
+        transfers = plan.transfers()
         try:
             for start in range(0, len(transfers) or 1, STEP_WINDOWS):
                 if start:
@@ -258,6 +259,8 @@ class _Merge:
                 positions = [await _write(services, (pair, own, self._closing_ms))]
                 if not self._is_local:
                     positions.append(await WRITE.run_in(services, self._shard, (pair, owed, 0)))
+            if plan.deletion is not None:
+                positions[0] = await _write(services, (pair, [plan.deletion], 0))
         except Refused as error:
             if not positions:
                 raise

@@ -1,15 +1,24 @@
 """The route that merges two members, on each kind of board."""
 
+from functools import partial
+
 import pytest
 
+from agent.crdt.merge_record import ALL_BOARDS, merged_into
+from agent.crdt.profile import PROFILE_SLOT, pack
+from agent.crdt.space import PROFILES_SPACE
 from agent.errors import Forbidden
 from agent.service import member_merges
 from agent.service.dispatch import dispatch
 from agent.service.member_merges import MergeMember, MergeRequest, merge_member
 from agent.service.tokens import NO_TOKEN, Token
 from agent.store.manual_clock import ManualClock
-from tests.integration.fixtures.api_rig import page, running_api
+from tests.integration.fixtures.api_rig import merge as receive
+from tests.integration.fixtures.api_rig import page, row_of, running_api
 from tests.integration.fixtures.deletion_rig import LEAGUE
+from tests.integration.fixtures.file_damage import bytes_of, edit
+from tests.virtual_time import idle
+from tests.waiting import eventually
 
 START_MS = 1_764_590_400_000  # Monday, 2025-12-01T12:00:00Z
 WEEK, TUESDAY = "week:2025-W49", "2025-12-02T12:00:00Z"
@@ -212,7 +221,7 @@ async def test_a_user_without_a_tier_gets_the_guests_tier_and_seat(api, own, has
     assert not (await merge(api))["changed"]
 
     await set_tier(api, "second", "bronze")
-    assert not (await merge(api, guest="second"))["changed"]
+    assert not (await merge(api, guest="second"))["profile_copied"]
 
 
 async def test_only_one_seat_per_player_counts(api):
@@ -356,3 +365,65 @@ async def test_a_token_merges_only_its_boards(api):
     merged = await call("write")
     assert ({each.board for each in merged.moved}, merged.profile_copied) == ({"xp"}, False)
     assert await scores(api, "gems") == {"guest": 510, "user": 9_020}
+
+
+async def names_in_final(api):
+    response = await api.get(f"/v1/boards/xp/windows/{WEEK}/final?profiles=true")
+    rows = response.body["entries"] if response.status == 200 else []
+    return {row["member"]: row["profile"] and row["profile"]["name"] for row in rows}
+
+
+async def certified_guests(api):
+    await api.define("xp", rule="sum", windows=named("all", "week"))
+    for member in ("guest", "other"):
+        await play(api, "xp", member, add=1)
+        await send(api, "PUT", f"profiles/{member}", name=f"Name of {member}")
+    await send(api, "POST", "clock", now=START_MS + 8 * 86_400_000)
+    await eventually(partial(names_in_final, api))
+
+
+async def merge_as_0_10(api):
+    """Store the cells of a merge that has left the guest's profile in place."""
+    cells = merged_into(b"guest", b"user", ALL_BOARDS).items()
+    rows = [row_of(PROFILES_SPACE, b"guest", slot, value, 1) for slot, value in cells]
+    copy = (0, 0, pack("Name of guest", None))
+    await receive(api, [*rows, row_of(PROFILES_SPACE, b"user", PROFILE_SLOT, copy, 2)])
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("kind", ["all boards", "some boards", "stored", "chain"])
+async def test_erasing_the_user_leaves_no_display_name_under_its_guest(api, tmp_path, kind):
+    async def is_purged():
+        return (await send(api, "GET", "members/user"))["purged"]
+
+    await certified_guests(api)
+    await merge(api, guest="other", into="bystander", boards=["xp"])
+    if kind == "stored":
+        await merge_as_0_10(api)
+    elif kind == "chain":
+        await merge(api, into="between")
+        await merge(api, guest="between")
+    else:
+        await merge(api, boards=["xp"] if kind == "some boards" else None)
+    await send(api, "DELETE", "members/user")
+    await eventually(is_purged)
+    assert await names_in_final(api) == {"guest": None, "other": "Name of other"}
+    assert b"Name of guest" not in bytes_of(tmp_path.glob("tallyring.db*"))
+    await send(api, "PUT", "profiles/guest", name="A retry")
+    assert (await api.get("/v1/profiles/guest")).status == 404
+
+
+@pytest.mark.virtual_time
+async def test_upgrade_deletes_the_names_that_earlier_erasures_left_under_guests(tmp_path):
+    start = partial(running_api, tmp_path, clock=ManualClock(START_MS), keeps=True)
+    async with start() as api:
+        await send(api, "DELETE", "members/someone")
+        await idle()
+        await send(api, "PUT", "profiles/guest", name="Name of guest")
+        await merge_as_0_10(api)
+    assert edit(tmp_path / "tallyring.db", "DELETE FROM cursors WHERE log = -13")
+    async with start() as api:
+        await idle()
+        assert (await api.get("/v1/profiles/guest")).status == 404
+        assert (await send(api, "GET", "profiles/user"))["name"] == "Name of guest"
+        assert bytes_of(tmp_path.glob("tallyring.db*")).count(b"Name of guest") == 1

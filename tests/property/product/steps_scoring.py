@@ -216,7 +216,7 @@ class SetProfile(Step):
 
     def apply(self, model):
         model.check_not_erased(self.member)
-        model.profiles[self.member] = self.name
+        model.profiles[self.member] = None if self.member in model.merged_into else self.name
         model.note("profiles", member=self.member)
 
     async def send(self, ring, model):
@@ -271,6 +271,7 @@ class Merge(Step):
                 model.met[board.name, user] |= model.met[board.name, guest]
         if user not in model.profiles and model.profiles.get(guest):
             model.profiles[user] = model.profiles[guest]
+        model.profiles[guest] = None
         model.note("merges", member=guest)
         model.note("merges", member=user)
 
