@@ -59,6 +59,7 @@ from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.range_calls import Ranges
 from agent.repair.redis_scrubber import RedisScrubber
+from agent.repair.removed_data import RemovedData
 from agent.replica.exchange import ChunkLimits
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.collector import Collector
@@ -283,6 +284,7 @@ def assemble(
             config, queue, async_store, ring_clock.now_ms, peers.joined, len(shards.local)
         ),
         archiver=archiver,
+        removed_data=RemovedData(async_store, config.ring.name, peers.joined),
         readers=readers,
         profiles=ProfileLookup(rank_store.reads, async_store, shards, ranks.sets.owners),
         clock=manual_clock,
@@ -320,6 +322,7 @@ def assemble(
         "archive": archiver.run,
         "cell_scrubber": cell_scrubber.run,
         "auditor": auditor.run,
+        "removed_data": services.removed_data.run,
         "collector": collector.run,
         "certifier": certifying.run,
         "final_scans": long_reads.watch,

@@ -17,6 +17,7 @@ LEGACY_DATA_DIR = Path("data")
 """The default before version 0.2.0, relative to the working directory."""
 
 RECORD = "rejoined.json"
+REMOVED_FOLDER = "removed"
 
 
 def default_data_dir(config_folder: Path, ring: str, agent: str) -> Path:

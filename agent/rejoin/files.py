@@ -7,7 +7,6 @@ before the first file is renamed, and every start completes that move before it 
 from __future__ import annotations
 
 import os
-import shlex
 import sqlite3
 from contextlib import ExitStack, closing, suppress
 from itertools import count
@@ -17,15 +16,14 @@ import msgspec
 import structlog
 
 from agent.config import Config
-from agent.data_dir import RECORD, NameRecord
+from agent.data_dir import RECORD, REMOVED_FOLDER, NameRecord
 from agent.errors import StoreError
-from agent.store.lock import DATABASE, LOCK, locked, sync_file, sync_folder, write_all
+from agent.store.lock import LOCK, locked, sync_file, sync_folder, write_all
 from agent.store.schema import open_reader
 from agent.store.split import database_of
 
 logger = structlog.get_logger()
 
-REMOVED_FOLDER = "removed"
 NEW_RECORD = f"{RECORD}.new"
 NOT_MOVED = (RECORD, NEW_RECORD, REMOVED_FOLDER, LOCK, "lost+found")
 
@@ -89,9 +87,6 @@ def complete_move(config: Config, config_file: Path, record: NameRecord) -> None
                 sync_folder(folder)
     except OSError as error:
         raise StoreError(f"cannot move the removed agent's files to {target}: {error}") from error
-    for database in sorted(target.rglob(DATABASE)):
-        command = f"tallyring import --quarantine {shlex.quote(str(database.absolute()))}"
-        logger.warning("removed_data_kept", hint=f"to recover unreplicated writes, run: {command}")
     write_record(data_dir, NameRecord(record.configured, record.name))
 
 

@@ -36,6 +36,7 @@ from agent.region.region import Region
 from agent.repair.audit import Auditor
 from agent.repair.cell_scrubber import CellScrubber
 from agent.repair.redis_scrubber import RedisScrubber
+from agent.repair.removed_data import RemovedData
 from agent.retention.collector import Collector
 from agent.service.tokens import TokenStore
 from agent.store.disk_room import DiskRoom
@@ -114,6 +115,7 @@ class Services(RankServices, Region):
     redis_scrubber: RedisScrubber
     backups: BackupSchedule
     archiver: Archiver
+    removed_data: RemovedData
     readers: ReaderReports | None = None
     disk: DiskRoom = field(default_factory=DiskRoom)
     samples: deque[Sample] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))

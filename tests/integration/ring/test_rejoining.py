@@ -92,6 +92,10 @@ async def logged(agent: LocalAgent, event: str) -> bool:
     return event in agent.log.read_text()
 
 
+async def has_alarm(session: aiohttp.ClientSession, agent: LocalAgent, text: str) -> bool:
+    return text in str((await ring_of(session, agent))["problems"])
+
+
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_empty_agent_finds_its_name_after_each_lost_disk(
     session: aiohttp.ClientSession, shards: int
@@ -133,7 +137,8 @@ async def test_unreplicated_writes_stay_importable_after_a_late_rejoin(
         assert len(databases) == shards
         for database in databases:
             command = ["import", "--quarantine", str(database)]
-            assert await logged(agent, shlex.join(command))
+            await eventually(partial(logged, agent, shlex.join(command)))
+            await eventually(partial(has_alarm, session, ring["a"], shlex.join(command)))
             await Cli().says(*command, "--url", agent.url)
         await show(session, ring, totals(1_111))
 
