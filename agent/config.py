@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from agent.config_variables import check_variables, variable_of
 from agent.data_dir import LEGACY_DATA_DIR, default_data_dir, read_record
 from agent.durations import parse_duration
 from agent.entry import time_ms
@@ -28,8 +29,8 @@ from agent.host.text_files import TextFileError, parse_toml, read_text
 from agent.limits import AGENT_NAME_BYTES_MAX, TIME_MS_MAX
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-VARIABLE_PREFIX = "TALLYRING_"
 EMBEDDED = "embedded"
+LATEST = "latest"
 EVERY_ADDRESS = ("0.0.0.0", "::", "0", "::0")  # noqa: S104 -- compared, never bound
 ORIGIN = re.compile(
     r"(?P<scheme>https?)://([a-z0-9-]+(\.[a-z0-9-]+)*|\[[0-9a-f:]+\])(:(?P<port>[1-9]\d{0,4}))?"
@@ -186,11 +187,16 @@ class BackupSection:
     to: str = ""
     every: str = "15m"
     keep: str = "14d"
-    restore: str = ""
+    restore: str = LATEST
     continuous: bool = False
     upload_every: str = "10s"
     full_every: str = "1d"
     pending_bytes_max: int = 64 * 2**20
+
+    @property
+    def restores_at_startup(self) -> bool:
+        """Whether an agent without a database looks for a backup."""
+        return bool(self.to and self.restore)
 
     @property
     def every_ms(self) -> int:
@@ -275,6 +281,15 @@ class Config:
         return (self.ring.advertise or f"{scheme}://{self.agent.listen}").rstrip("/")
 
     @property
+    def agent_urls(self) -> list[tuple[str, str]]:
+        """The URLs of this agent and of others, each after the name of its setting."""
+        return [
+            ("ring.advertise", self.advertise),
+            *((f"ring.seeds[{i}]", url) for i, url in enumerate(self.ring.seeds)),
+            *((f"ring.machines[{i}]", url) for i, url in enumerate(self.ring.machines)),
+        ]
+
+    @property
     def advertises_wildcard(self) -> bool:
         """Whether `advertise` is a wildcard address, which peers on other hosts cannot reach."""
         return urlsplit(self.advertise).hostname in EVERY_ADDRESS
@@ -299,17 +314,6 @@ class Config:
 
 # Resolving the hints takes two thirds of a parse.
 _type_hints: Callable[[type], dict[str, Any]] = cache(get_type_hints)
-
-
-def variable_of(field_name: str) -> str:
-    """The environment variable that overrides a setting such as `ring.seeds`."""
-    return VARIABLE_PREFIX + field_name.replace(".", "_").upper()
-
-
-def setting_variables() -> list[str]:
-    """The environment variables of all settings."""
-    sections = _type_hints(Config).items()
-    return [variable_of(f"{name}.{key}") for name, cls in sections for key in _type_hints(cls)]
 
 
 def load(path: Path, environ: Mapping[str, str] = os.environ) -> Config:
@@ -342,6 +346,8 @@ def parse(document: Mapping[str, Any], folder: Path, environ: Mapping[str, str])
             raise ConfigError(
                 name, "unknown section", hint=f"valid sections: {', '.join(sections)}"
             )
+    settings = [f"{name}.{key}" for name, cls in sections.items() for key in _type_hints(cls)]
+    check_variables(environ, settings)
     read = {name: _section(name, cls, document, folder, environ) for name, cls in sections.items()}
     config = Config(**read)
     _check(config)
@@ -420,11 +426,7 @@ def _check(config: Config) -> None:
                 " 0-9 . _ -, starting with a letter or digit",
             )
     parse_listen("agent.listen", config.agent.listen)
-    for field_name, url in (
-        ("ring.advertise", config.advertise),
-        *((f"ring.seeds[{i}]", seed) for i, seed in enumerate(config.ring.seeds)),
-        *((f"ring.machines[{i}]", url) for i, url in enumerate(config.ring.machines)),
-    ):
+    for field_name, url in config.agent_urls:
         check_url(field_name, url, wildcard=field_name == "ring.advertise")
     redis = config.redis.url
     if redis != EMBEDDED and redis.partition(":")[0] not in REDIS_SCHEMES:
@@ -582,11 +584,11 @@ def _check_backup(backup: BackupSection, archive: ArchiveSection) -> None:
         raise ConfigError("backup.keep", f"must be at least backup.{least}, got {backup.keep}")
     if backup.continuous and not backup.to:
         raise ConfigError("backup.to", "required when backup.continuous is set")
-    if backup.restore and not backup.to:
-        raise ConfigError("backup.to", "required when backup.restore is set")
     if archive.enabled and not backup.to:
         raise ConfigError("backup.to", "required when archive.enabled is set")
-    if backup.restore not in ("", "latest"):
+    if backup.restore not in ("", LATEST):
+        if not backup.to:
+            raise ConfigError("backup.to", "required when backup.restore is a time")
         try:
             time_ms(backup.restore, TIME_MS_MAX)
         except Refused:
@@ -644,5 +646,5 @@ def check_url(field_name: str, url: str, *, wildcard: bool = False) -> None:
         raise ConfigError(
             field_name,
             f"{url} is a wildcard address, which peers cannot connect to",
-            hint="use a host name or IP address that peers can reach, such as http://10.0.0.7:7401",
+            hint="use a host name or IP address that peers can reach, such as https://10.0.0.7:7401",
         )

@@ -1,18 +1,20 @@
-"""Finds environment variables that look like settings, but that nothing reads.
+"""Rejects environment variables that misspell a setting.
 
-They only cause a warning, because an agent cannot know every program that shares its environment.
+Other names with the prefix are ignored, because games and deployment tools use it too.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 
-from agent.config import VARIABLE_PREFIX, setting_variables
+from agent.errors import ConfigError
 
-CLIENT_VARIABLES = ("TALLYRING_URL", "TALLYRING_TOKEN", "TALLYRING_CA_FILE")
-SIMILARITY_MIN = 0.7
+VARIABLE_PREFIX = "TALLYRING_"
+SIMILARITY_MIN = 0.8
+# The variables of the CLI and the clients, and names under which a game may keep the same values.
+_OF_CLIENTS = re.compile(r"CA_FILE|(AGENT_|API_)?(URLS?|KEY)|(\w+_)?TOKEN")
 # Kubernetes describes each service, such as `tallyring-readers`, to every pod of its namespace.
 _SERVICE_LINK = re.compile(
     r"\w+_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)=.*"
@@ -20,21 +22,35 @@ _SERVICE_LINK = re.compile(
 )
 
 
-def unknown_variables(environ: Mapping[str, str]) -> Iterator[str]:
-    """Yield a warning for each such variable. It omits the value, which may be a secret."""
-    known = {*setting_variables(), *CLIENT_VARIABLES}
-    for name in sorted(environ.keys() - known):
-        is_ours = name.upper().startswith(VARIABLE_PREFIX)
-        if is_ours and not _SERVICE_LINK.fullmatch(f"{name}={environ[name]}"):
-            advice = "; see the configuration reference"
-            if meant := _closest(name.upper().removeprefix(VARIABLE_PREFIX), known):
-                advice = f"; did you mean {meant}?"
-            yield f"the variable {name} is not a setting, and is ignored{advice}"
+def variable_of(field_name: str) -> str:
+    """The environment variable that overrides a setting such as `ring.seeds`."""
+    return VARIABLE_PREFIX + field_name.replace(".", "_").upper()
 
 
-def _closest(name: str, known: set[str]) -> str | None:
-    """The variable that a name without its prefix misspells, or from which it omits the section."""
-    names = sorted(each.removeprefix(VARIABLE_PREFIX) for each in known)
-    matches = [each for each in names if each.partition("_")[2] == name]
-    matches += get_close_matches(name, names, n=1, cutoff=SIMILARITY_MIN)
-    return VARIABLE_PREFIX + matches[0] if matches else None
+def check_variables(environ: Mapping[str, str], settings: Collection[str]) -> None:
+    """Raise ConfigError for a variable that resembles one of the settings, such as `ring.seeds`.
+
+    The error omits the value, which may be a secret.
+    """
+    known = [variable_of(setting).removeprefix(VARIABLE_PREFIX) for setting in settings]
+    for variable in sorted(environ.keys() - map(variable_of, settings)):
+        if not variable.upper().startswith(VARIABLE_PREFIX):
+            continue
+        name = variable.upper().removeprefix(VARIABLE_PREFIX)
+        if _OF_CLIENTS.fullmatch(name) or _SERVICE_LINK.fullmatch(
+            f"{variable}={environ[variable]}"
+        ):
+            continue
+        if hint := _correction(name, known):
+            raise ConfigError(variable, "this environment variable is not a setting", hint=hint)
+
+
+def _correction(name: str, known: list[str]) -> str:
+    """What to write instead of a name without its prefix; empty if it resembles no setting."""
+    without_section = [each for each in known if each.partition("_")[2] == name]
+    if meant := without_section or get_close_matches(name, known, n=1, cutoff=SIMILARITY_MIN):
+        return f"did you mean {VARIABLE_PREFIX}{meant[0]}?"
+    section = name.partition("_")[0].removesuffix("S")
+    if valid := [each for each in known if each.partition("_")[0].removesuffix("S") == section]:
+        return f"valid variables: {', '.join(VARIABLE_PREFIX + each for each in valid)}"
+    return ""

@@ -25,7 +25,6 @@ from agent.api.http.listener import Listener
 from agent.api.server import AgentServer
 from agent.assembly import Loop, Resources, assemble
 from agent.config import Config
-from agent.config_variables import unknown_variables
 from agent.crdt import hybrid_clock
 from agent.errors import ConfigError, StoreError, Unavailable, first_error
 from agent.gossip.ring_secret import Secrets
@@ -84,7 +83,7 @@ def monotonic_ms() -> int:
 
 
 def prepare(config: Config, path: Path) -> None:
-    """Set up this process and its log, and warn of exposed secrets and misspelled variables."""
+    """Set up this process and its log, and warn of exposed secrets."""
     ignore_stray_signals()
     os.umask(UMASK)
     configure_logging(config.agent.log_level)
@@ -92,8 +91,6 @@ def prepare(config: Config, path: Path) -> None:
     secrets = config.ring.secret_file, config.auth.tokens_file, config.tls.key_file, with_password
     for file in exposed(secrets):
         log.warning("secret_readable_by_all", path=str(file), hint="chmod 600")
-    for detail in unknown_variables(os.environ):
-        log.warning("unknown_variable", detail=detail)
 
 
 def _contains_password(path: Path) -> bool:
@@ -238,7 +235,7 @@ async def _open(stack: AsyncExitStack, config: Config, machine: Machine) -> _Ope
     server, runner = await start_server(stack, config, listeners, tracing)
     plan_merge(config)
     await bootstrap(config, ring_secrets, folder / DATABASE, fresh, server.tell)
-    is_wanted = config.backup.restore and not (folder / DATABASE).exists()
+    is_wanted = config.backup.restores_at_startup and not (folder / DATABASE).exists()
     if is_wanted and not await any_seed_responds(config, ring_secrets, fresh(0).inc):
         await restore_empty(config, clock.now_ms(), server.tell)
     server.tell("joining the ring")

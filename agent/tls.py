@@ -104,6 +104,7 @@ class Tls:
     """The current contexts of the `[tls]` files."""
 
     def __init__(self, settings: TlsSection) -> None:
+        self.allows_plaintext = settings.allow_plaintext
         paths = [*filter(None, (settings.cert_file, settings.key_file, settings.ca_file))]
         events = "tls_reloaded", "tls_files_unusable"
         self._files = Reloading(paths, lambda: _load(settings) if paths else None, events)

@@ -24,7 +24,8 @@ async def archive(rig: Rig) -> AsyncIterator[Figure]:
     players, monitors = rig.scale.mix_population, list[Monitor]()
     clients = rig.clients()
     for name in ("on", "off"):
-        backup = {"to": str(rig.folder / name / "store"), "every": "14d"}
+        (store := rig.folder / name / "store").mkdir(parents=True)
+        backup = {"to": str(store), "every": "14d"}
         ring = await workload.start_ring(rig.at(name), (name,), settings={"backup": backup})
         ring.change(name, "archive", "enabled", name == "on")
         await workload.populate(ring, players, players)

@@ -1,8 +1,16 @@
 # Example deployment with two regions on one machine:
+#   (umask 077 && echo "VALKEY_PASSWORD=$(openssl rand -hex 32)" > deploy/.env)
 #   docker compose -f deploy/compose.yaml up --build
 #   docker compose -f deploy/compose.yaml exec eu sh -c 'tallyring ring status --token "$(cat /run/tallyring/operator.token)"'
 # Agents: http://127.0.0.1:7401 and :7402. Readers: :7501 and :7502. Prometheus: :9090. Grafana: :3000.
 name: tallyring
+
+x-settings: &settings
+  TALLYRING_RING_NAME: compose
+  TALLYRING_REDIS_DETAILS: "true"
+  # No traffic leaves this machine, because every port is published only on loopback. Before you
+  # publish one elsewhere, replace this with a certificate: see docs/operations/security.md.
+  TALLYRING_TLS_ALLOW_PLAINTEXT: "true"
 
 x-agent: &agent
   image: tallyring
@@ -38,12 +46,11 @@ services:
   eu:
     <<: *region
     environment: &eu
+      <<: *settings
       TALLYRING_AGENT_REGION: eu
-      TALLYRING_RING_NAME: compose
       TALLYRING_RING_ADVERTISE: http://eu:7401
       TALLYRING_RING_SEEDS: http://us:7401
-      TALLYRING_REDIS_URL: redis://eu-valkey:6379/0
-      TALLYRING_REDIS_DETAILS: "true"
+      TALLYRING_REDIS_URL: redis://:${VALKEY_PASSWORD:-}@eu-valkey:6379/0
     ports: ["127.0.0.1:7401:7401"]
     volumes: ["eu:/var/lib/tallyring", "secrets:/run/tallyring:ro"]
   eu-reader:
@@ -53,12 +60,11 @@ services:
   us:
     <<: *region
     environment: &us
+      <<: *settings
       TALLYRING_AGENT_REGION: us
-      TALLYRING_RING_NAME: compose
       TALLYRING_RING_ADVERTISE: http://us:7401
       TALLYRING_RING_SEEDS: http://eu:7401
-      TALLYRING_REDIS_URL: redis://us-valkey:6379/0
-      TALLYRING_REDIS_DETAILS: "true"
+      TALLYRING_REDIS_URL: redis://:${VALKEY_PASSWORD:-}@us-valkey:6379/0
     ports: ["127.0.0.1:7402:7401"]
     volumes: ["us:/var/lib/tallyring", "secrets:/run/tallyring:ro"]
   us-reader:
@@ -69,7 +75,7 @@ services:
   # Persistence is disabled because the agent rebuilds ranks from its database.
   eu-valkey: &valkey
     image: valkey/valkey:8.1
-    command: [valkey-server, --save, ""]
+    command: [valkey-server, --save, "", --requirepass, "${VALKEY_PASSWORD:?write it to deploy/.env, as the top of compose.yaml shows}"]
     restart: unless-stopped
   us-valkey: *valkey
 

@@ -2,7 +2,7 @@
 # Usage: secrets.sh FOLDER. Creates a ring's credentials unless they exist. Requires `tallyring` on PATH.
 #   ring.secret                        shared by the ring's agents only
 #   tokens.toml                        hashes of the tokens, for the agents
-#   redis.password                     for the Helm chart's Valkey
+#   redis.password                     for the Valkey on Kubernetes
 #   operator.token, prometheus.token   for `tallyring --token` and for Prometheus
 set -eu
 umask 077

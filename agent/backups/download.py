@@ -24,6 +24,7 @@ from agent.backups.catalog import (
 from agent.backups.chains import READERS, Chains
 from agent.backups.lineage import History
 from agent.backups.piece_format import decompress, read_piece
+from agent.config import LATEST
 from agent.entry import rfc3339, time_ms
 from agent.errors import Malformed, OutOfRange, StoreError
 from agent.limits import TIME_MS_MAX
@@ -32,7 +33,6 @@ from agent.store.backup_format import Progress, no_progress, pack, unpack, verif
 from agent.store.journal import Changes
 
 Result = TypeVar("Result")
-LATEST = "latest"
 
 
 def parse_when(when: str) -> int | None:

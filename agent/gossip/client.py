@@ -17,6 +17,7 @@ from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
 from agent.gossip.routing import combined, is_final, routes_to
 from agent.gossip.unpacking import unpacked
+from agent.plaintext import is_exposed
 from agent.shards import url_of
 from agent.tls import TLS_REQUIRED, Tls, describe, tls_of
 
@@ -107,6 +108,7 @@ class Client:
     ) -> Answer:
         link.bytes_sent += len(message)
         url = self._upgraded.get(route, route)
+        is_forced = False
         timeout = aiohttp.ClientTimeout(
             self._settings.request_timeout_s,
             connect=self._settings.connect_timeout_s,
@@ -116,6 +118,9 @@ class Client:
         if self._tracing is not None:
             span = self._tracing.calling(link.name, url)
         try:
+            if not self._tls.allows_plaintext and is_exposed(url):
+                is_forced = True
+                url = _with_tls(url)
             with span as context:
                 async with self._session.post(
                     url,
@@ -131,10 +136,13 @@ class Client:
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
             if isinstance(error, aiohttp.ClientConnectorSSLError):
                 self._upgraded.pop(route, None)  # the agent may have turned TLS off again
-            raise ExchangeRefused("unreachable", why_unreachable(error, url)) from error
+            detail = why_unreachable(error, url)
+            if is_forced:
+                detail += " (its URL is http://, but this agent lacks tls.allow_plaintext)"
+            raise ExchangeRefused("unreachable", detail) from error
         link.bytes_received += len(body)
         if TLS_REQUIRED in response.headers and url.startswith("http:"):
-            self._upgraded[route] = url_of(url, 0).replace("http:", "https:", 1)
+            self._upgraded[route] = _with_tls(url)
             return await self._post(link, route, message, connect_s)
         return Answer(response.status, response.content_type, body)
 
@@ -154,6 +162,11 @@ async def call_peer(
     if agent != link.name:
         raise ExchangeRefused("refused", f"{link.url} is agent {agent!r}, not {link.name!r}")
     return tuple(fields)
+
+
+def _with_tls(url: str) -> str:
+    """The same port of an http:// URL, since an agent serves both protocols on one port."""
+    return url_of(url, 0).replace("http:", "https:", 1)
 
 
 async def _read(response: aiohttp.ClientResponse) -> bytes:

@@ -25,6 +25,7 @@ from agent.node import (
     start_tracing,
     tune_interpreter,
 )
+from agent.plaintext import check_listener
 from agent.reader.services import reader_services
 from agent.reader.site import ReaderSite
 from agent.region.reader_reports import ReaderReports
@@ -46,6 +47,7 @@ def run(path: Path, listen: str, processes: int) -> int:
             hint="set agent.readers and restart the agent, or set redis.url to a running server",
         )
     check_references(config)
+    check_listener(config, "--listen", listen)
     group = ReaderGroup("--listen", listen, processes, Role.MAIN)
     prepare(config, path)
     if processes == 1:

@@ -86,7 +86,7 @@ async def exit_if_removed(config: Config, ring: Ring) -> None:
     name = usable_name(configured, config.name, [statuses])
     # A backup that knows the successor was restored under the removed name, because no seed
     # responded. The next start restores it again, so that needs no seed either.
-    if not (config.backup.restore and name != config.name and name in statuses):
+    if not (config.backup.restores_at_startup and name != config.name and name in statuses):
         # If two agents have removed each other, both must not give up their data.
         removed = statuses.keys() - ring.names()
         shards = await query_statuses(config, ignored={config.name, *removed})

@@ -1,4 +1,4 @@
-"""Restores an empty agent if `backup.restore` says so, and completes any restore before serving."""
+"""Restores an empty agent from its backups, and completes any restore before serving."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import structlog
 
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import lineage_of
-from agent.backups.download import LATEST, download_part, parse_when
+from agent.backups.download import download_part, parse_when
 from agent.backups.erasure_list import ErasureList, download_erasures
 from agent.backups.lineage import History
 from agent.backups.restoring import (
@@ -24,7 +24,7 @@ from agent.backups.restoring import (
     source_region,
     write_note,
 )
-from agent.config import Config
+from agent.config import LATEST, Config
 from agent.entry import rfc3339
 from agent.errors import Indefinite, Refused, StoreError
 from agent.limits import TIME_MS_MAX
@@ -47,7 +47,7 @@ def plan_merge(config: Config) -> None:
     Call before the database is created. Raises StoreError.
     """
     folder = config.agent.data_dir
-    if config.backup.restore == LATEST and not (folder / DATABASE).exists():
+    if config.backup.to and config.backup.restore == LATEST and not (folder / DATABASE).exists():
         write_note(folder, RestoreNote(0, ErasureList(), TIME_MS_MAX))
 
 
@@ -73,8 +73,14 @@ async def restore_empty(config: Config, now_ms: int, set_status: Callable[[str],
 
 def _restore(config: Config, now_ms: int, progress: Progress) -> None:
     ring, at_ms = ring_name(config.ring.name), parse_when(config.backup.restore)
-    bucket = Bucket(config.backup.to)
-    keys = bucket.objects(ring)
+    try:
+        bucket = Bucket(config.backup.to)
+        keys = bucket.objects(ring)
+    except StoreError as error:
+        raise StoreError(
+            f"{error}. This agent has no data and reaches no seed, so it must look for a backup."
+            " Make backup.to available; for a new ring, create that folder or bucket"
+        ) from error
     backups = History(bucket, keys).around(at_ms)
     if not backups and at_ms is None:
         logger.warning("no_backup_to_restore", url=bucket.url)

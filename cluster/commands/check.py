@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from cluster.commands.backup_env import backup_environment
-from cluster.commands.terminal import CommandError, config_option, safe, say
+from cluster.commands.terminal import CommandError, config_option, say
 
 if TYPE_CHECKING:
     from agent.config import Config
@@ -25,17 +25,13 @@ def check(config_file: Path) -> None:
 
     It changes nothing and contacts no server, so the agent may be running. Exits with 1 and names
     the line if the agent could not start with these files, or would lack a package for its backups.
-    Run it as the agent's user to check that this user can read the files. It warns of
-    TALLYRING_ variables that are not settings, also in backup.env beside the file.
+    Run it as the agent's user to check that this user can read the files. Like the service, it
+    applies the TALLYRING_ variables in backup.env beside the file.
     """
     from agent.config import S3
-    from agent.config_variables import unknown_variables
     from agent.errors import ConfigError
 
-    with backup_environment(config_file):
-        for warning in unknown_variables(os.environ):
-            say(f"warning: {safe(warning)}", err=True)
-    with _located_errors(config_file):
+    with backup_environment(config_file), _located_errors(config_file):
         config = _load_checked(config_file)
         if config.backup.to.startswith(S3) and not find_spec("obstore"):
             hint = "reinstall tallyring[backup] from your wheel, Git URL or checkout"
@@ -70,7 +66,7 @@ def _load_checked(config_file: Path) -> Config:
 @contextmanager
 def _located_errors(config_file: Path) -> Iterator[None]:
     """Turn a ConfigError into a CommandError that says where the setting comes from."""
-    from agent.config import variable_of
+    from agent.config_variables import variable_of
     from agent.errors import ConfigError
 
     try:

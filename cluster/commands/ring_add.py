@@ -55,6 +55,7 @@ PATH = click.Path(path_type=Path, dir_okay=False)
     help="PEM file of the CAs that sign the agents' certificates.",
 )
 @click.option("--mutual", is_flag=True, help="Require client certificates from peers.")
+@click.option("--allow-plaintext", is_flag=True, help="Allow plain HTTP beyond loopback.")
 @dry_run_option
 @json_option
 def add(

@@ -89,7 +89,7 @@ def create_ring(
         "redis": {"url": EMBEDDED, "maxmemory": "80%"},
         "auth": {"tokens_file": "tokens.toml"},
         "tls": {"ca_file": "ca.pem"},
-        "backup": {"to": backup, "continuous": True, "restore": "latest"},
+        "backup": {"to": backup, "continuous": True},
     }
     tokens = {name: new_token(name, scopes) for name, scopes in TOKENS.items()}
     files: Files = {f"{name}.token": f"{token}\n".encode() for name, (token, _) in tokens.items()}
@@ -131,8 +131,6 @@ def add_region(
     shared["agent"]["data_dir"] = str(template.agent.data_dir)
     shared["ring"]["seeds"] = [*dict.fromkeys([*template.ring.seeds, machine.url])]
     shared.setdefault("redis", {})["url"] = redis or EMBEDDED
-    if template.backup.restore not in ("", "latest"):  # a time belongs to one restore
-        shared["backup"]["restore"] = "latest"
     if (folder / machine.name / "agent.toml") in others:
         raise CommandError(
             f"{folder / machine.name} already exists",

@@ -11,9 +11,10 @@ from typing import Any
 
 from agent.config import EMBEDDED, Config, GossipSection, parse
 from agent.crdt.member_status import Status
-from agent.errors import ExchangeRefused
+from agent.errors import ConfigError, ExchangeRefused
 from agent.gossip.ring_secret import read_secrets
 from agent.gossip.roster import Roster, Seat, roster_call, unpack_roster
+from agent.plaintext import check_encryption
 from agent.replica.exchange import Boot, Sender
 from agent.replica.membership import UPLOAD_SETTINGS, uploads_of
 from agent.shards import config_of
@@ -111,7 +112,7 @@ def _document(file: Path, options: dict[str, Any], inherited: Document) -> Docum
         "redis": {"url": options["redis"] or EMBEDDED},
         "auth": {"tokens_file": options["tokens_file"]},
         "tls": {key: options[key] for key in ("cert_file", "key_file", "ca_file")}
-        | {"mutual": options["mutual"] or None},
+        | {key: options[key] or None for key in ("mutual", "allow_plaintext")},
     }
     document: Document = {"agent": {}}  # first in the file
     for source in (inherited, given):
@@ -134,6 +135,11 @@ def _checked(document: Document, file: Path, *, is_inherited: bool) -> Config:
                 f"--advertise: peers cannot connect to the wildcard address {made.advertise}",
                 "pass the URL at which they reach the new agent",
             )
+        try:
+            check_encryption(made)
+        except ConfigError as error:
+            hint = "pass --cert-file, --key-file and https:// URLs, or --allow-plaintext"
+            raise CommandError(f"{error.field}: {error.detail}", hint) from None
         if is_inherited:
             check_files_exist(made)
         read_secrets(made.ring.secret_file)

@@ -12,7 +12,7 @@ from cluster.commands.terminal import CommandError
 
 Document: TypeAlias = dict[str, dict[str, Any]]
 
-# These describe one machine or its Redis. Every other setting is inherited.
+# These describe one machine, its Redis or one restore. Every other setting is inherited.
 NOT_INHERITED = {
     "agent": (
         "name",
@@ -28,6 +28,7 @@ NOT_INHERITED = {
     "redis": ("url", "port", "read"),
     "gossip": ("source_address",),
     "tls": ("cert_file", "key_file"),
+    "backup": ("restore",),
 }
 
 
@@ -47,8 +48,6 @@ def from_template(file: Path, options: dict[str, Any]) -> tuple[Document, dict[s
         defaults["key_file"] = like.tls.key_file.parent / f"{options['name']}.key"
     document = _shared_settings(like)
     document["ring"]["seeds"] = [*like.ring.seeds, *like.ring.machines]
-    if like.backup.restore != "latest":  # a time belongs to one restore
-        document["backup"].pop("restore", None)
     return document, options | {key: defaults[key] for key in defaults if options[key] is None}
 
 

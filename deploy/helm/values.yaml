@@ -1,6 +1,6 @@
 # `tallyring size --helm` prints the values that depend on your load.
 
-# Required: this region's name, and the image built from deploy/Dockerfile.
+# Required: this region's name, the image built from deploy/Dockerfile, and one of the `tls` values.
 region: ""
 image: ""
 
@@ -71,8 +71,7 @@ backup:
   continuous: false
   every: 15m
   keep: 14d
-  # `latest` or a time: what a pod with an empty volume restores if no other agent has data.
-  # Without it, a lone region that loses every volume starts as an empty ring.
+  # If no other agent has data, an empty pod restores the latest backup, or the one for this time.
   restore: ""
   # Also keep an archive of every accepted result there.
   archive: false
@@ -81,9 +80,11 @@ backup:
   serviceAccount: ""
 
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt. Empty disables TLS.
+  # A Secret with tls.crt, tls.key and ca.crt.
   secret: ""
   mutual: false
+  # Allow plain HTTP: without `secret` if a service mesh encrypts, or with it while you switch to TLS.
+  allowPlaintext: false
 
 # Other environment variables of agents and readers, such as {TALLYRING_AGENT_LOG_LEVEL: debug}.
 settings: {}

@@ -51,6 +51,8 @@ spec:
           secret: {secretName: "tallyring", defaultMode: 0440}
         - name: tmp
           emptyDir: {}
+        - name: tls
+          secret: {secretName: "tallyring-tls", defaultMode: 0440}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -66,10 +68,13 @@ spec:
           envFrom:
             - configMapRef: {name: tallyring}
           env:
+            - name: REDIS_PASSWORD
+              valueFrom: {secretKeyRef: {name: "tallyring", key: redis.password}}
+            - {name: TALLYRING_REDIS_URL, value: "redis://:$(REDIS_PASSWORD)@tallyring-valkey:6379/0"}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: TALLYRING_AGENT_NAME, value: $(TALLYRING_AGENT_REGION)-$(POD_NAME)}
-            - {name: TALLYRING_RING_ADVERTISE, value: "http://$(POD_NAME).$(PEER_DOMAIN):7401"}
+            - {name: TALLYRING_RING_ADVERTISE, value: "https://$(POD_NAME).$(PEER_DOMAIN):7401"}
           resources:
             requests: {cpu: 1000m, memory: 1024Mi}
             limits: {memory: 2048Mi}
@@ -77,6 +82,7 @@ spec:
             - {name: data, mountPath: /var/lib/tallyring}
             - {name: secrets, mountPath: /run/tallyring, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: tls, mountPath: /run/tallyring-tls, readOnly: true}
           ports: [{name: http, containerPort: 7401}]
           # Checks only the process: a restart does not help with bootstrap, disk or Redis problems. Nor does
           # it help on a slow node, so only five minutes without any response count.

@@ -7,7 +7,10 @@ configMapGenerator:
     literals:
       - TALLYRING_AGENT_REGION=eu
       - TALLYRING_RING_NAME=production
-      - TALLYRING_REDIS_URL=redis://tallyring-valkey:6379/0
       - PEER_DOMAIN=tallyring-peers
-      - TALLYRING_RING_SEEDS=http://tallyring-0.tallyring-peers:7401,http://tallyring-1.tallyring-peers:7401
+      - TALLYRING_RING_SEEDS=https://tallyring-0.tallyring-peers:7401,https://tallyring-1.tallyring-peers:7401
       - TALLYRING_AGENT_REJOIN=true
+      - TALLYRING_TLS_CERT_FILE=/run/tallyring-tls/tls.crt
+      - TALLYRING_TLS_KEY_FILE=/run/tallyring-tls/tls.key
+      - TALLYRING_TLS_CA_FILE=/run/tallyring-tls/ca.crt
+      - TALLYRING_TLS_MUTUAL=false

@@ -22,7 +22,10 @@ spec:
       containers:
         - name: valkey
           image: "valkey/valkey:8.1"
-          command: [valkey-server, --save, "", --dir, /tmp]
+          command: [valkey-server, --save, "", --dir, /tmp, --requirepass, $(REDIS_PASSWORD)]
+          env:
+            - name: REDIS_PASSWORD
+              valueFrom: {secretKeyRef: {name: "tallyring", key: redis.password}}
           ports: [{containerPort: 6379}]
           readinessProbe: {tcpSocket: {port: 6379}}
           resources: {"requests":{"cpu":"500m","memory":"1Gi"}}

@@ -15,7 +15,7 @@ region = "eu"
 name = "game"
 secret_file = "ring.secret"
 seeds = [
-  "http://eu:7401",
+  "https://eu:7401",
 ]
 """
 
@@ -42,7 +42,7 @@ def test_a_valid_file_passes_and_nothing_is_written(tmp_path):
     [
         (VALID.replace("\n\n", "\nreader = 2\n"), "agent.reader", 4),
         (VALID.replace("\n\n", '\n\n"readers" = -1\n'), "agent.readers", 5),
-        (VALID.replace("http://eu", "eu"), "ring.seeds[0]", 8),
+        (VALID.replace("https://eu", "eu"), "ring.seeds[0]", 8),
         (VALID.replace('"ring.secret"', '"missing"'), "ring.secret_file", 7),
         (VALID + "\n[backups]\nto = 1", "backups", 12),
         (VALID + '[auth]\ntokens_file = "ring.secret"', "auth.tokens_file", 12),
@@ -91,23 +91,31 @@ def test_only_systemd_gets_the_exit_code_that_prevents_a_restart(tmp_path, comma
         ("TALLYRING_LOG_LEVEL", "TALLYRING_AGENT_LOG_LEVEL"),
         ("TALLYRING_BACKUPS_TO", "TALLYRING_BACKUP_TO"),
         ("tallyring_ring_seeds", "TALLYRING_RING_SEEDS"),
-        ("TALLYRING_AGENT_PORT", None),
-        ("TALLYRING_ZZZ", None),
+        ("TALLYRING_TOKENS_FILE", "TALLYRING_AUTH_TOKENS_FILE"),
+        ("TALLYRING_BACKUP_BUCKET", "TALLYRING_BACKUP_TO"),
+        ("TALLYRING_AGENT_PORT", "TALLYRING_AGENT_LISTEN"),
     ],
 )
-def test_an_unknown_variable_is_named_without_its_value(tmp_path, variable, meant):
-    code, output = check(tmp_path, VALID, **{variable: "s3cret"})
-    assert (code, output.count("warning"), "s3cret" in output) == (0, 1, False)
-    assert f"variable {variable} is not" in output
-    assert meant is None or f"did you mean {meant}?" in output
+@pytest.mark.parametrize("command", ["check", "agent", "reader"])
+def test_a_misspelled_variable_is_an_error_without_its_value(tmp_path, command, variable, meant):
+    code, output = check(tmp_path, VALID, command, **{variable: "s3cret"})
+    assert (code, output.startswith(f"error: {variable}: "), "s3cret" in output) == (1, True, False)
+    assert meant in output
 
 
-def test_the_variables_of_clients_and_kubernetes_cause_no_warning(tmp_path):
+def test_the_variables_of_other_programs_are_ignored(tmp_path):
     variables = {
         "TALLYRING_URL": "http://eu:7401",
         "TALLYRING_TOKEN": "secret",
         "TALLYRING_CA_FILE": "ca.pem",
         "TALLYRING_GOSSIP_POKE_S": "1",
+    }
+    for name in ("URLS", "ADMIN_TOKEN", "READ_TOKEN", "OUTBOX", "VERSION", "IMAGE", "SIM_SEEDS"):
+        variables[f"TALLYRING_{name}"] = "x"
+    variables |= {
+        "TALLYRING_API_URL": "http://eu:7401",
+        "TALLYRING_AGENT_URL": "http://eu:7401",
+        "TALLYRING_API_TOKEN": "secret",
     }
     for service in ("TALLYRING", "TALLYRING_EU_READERS"):
         variables |= {
@@ -125,4 +133,42 @@ def test_the_variables_of_the_service_are_checked_too(tmp_path):
     (tmp_path / "eu.toml").write_text(VALID)
     (tmp_path / "backup.env").write_text("AWS_REGION=eu-west-1\nTALLYRING_BACKUP_KEPP=30d\n")
     result = CliRunner().invoke(main, ["check", "--config", "eu.toml"])
-    assert (result.exit_code, "TALLYRING_BACKUP_KEEP?" in result.stderr) == (0, True)
+    assert (result.exit_code, "TALLYRING_BACKUP_KEEP?" in result.stderr) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("variables", "field"),
+    [
+        ({"AGENT_LISTEN": "0.0.0.0:7401"}, "agent.listen"),
+        ({"AGENT_LISTEN": "[::]:7401"}, "agent.listen"),
+        ({"AGENT_LISTEN": "10.0.0.7:7401", "RING_ADVERTISE": "https://eu"}, "agent.listen"),
+        ({"AGENT_LISTEN": "localhost.example.com:7401"}, "agent.listen"),
+        ({"AGENT_READERS": "2", "AGENT_READERS_LISTEN": "0.0.0.0:7501"}, "agent.readers_listen"),
+        ({"RING_ADVERTISE": "http://eu.example.com"}, "ring.advertise"),
+        ({"RING_SEEDS": "https://eu,HTTP://us:7401"}, "ring.seeds[1]"),
+        ({"RING_MACHINES": "http://[fd00::7]:7401"}, "ring.machines[0]"),
+    ],
+)
+def test_plaintext_beyond_loopback_must_be_allowed(tmp_path, variables, field):
+    variables = {f"TALLYRING_{name}": value for name, value in variables.items()}
+    code, output = check(tmp_path, VALID, **variables)
+    assert (code, output.startswith(f"error: {field}: ")) == (1, True)
+    assert "tls.allow_plaintext" in output
+    assert check(tmp_path, VALID + "[tls]\nallow_plaintext = true", **variables)[0] == 0
+
+
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.2", "[::1]", "[::ffff:127.0.0.1]"])
+def test_loopback_needs_no_tls(tmp_path, host):
+    """The advertised URL is that of a proxy which terminates TLS."""
+    variables = {
+        "TALLYRING_AGENT_LISTEN": f"{host}:7401",
+        "TALLYRING_RING_ADVERTISE": "https://eu.example.com",
+        "TALLYRING_RING_MACHINES": f"http://{host}:7401",
+    }
+    assert check(tmp_path, VALID, **variables)[0] == 0
+
+
+def test_a_reader_does_not_listen_in_plaintext_beyond_loopback(tmp_path):
+    (tmp_path / "eu.toml").write_text(VALID + '[redis]\nurl = "redis://127.0.0.1:1"')
+    result = CliRunner().invoke(main, ["reader", "--config=eu.toml", "--listen=192.0.2.1:7501"])
+    assert (result.exit_code, "tls.allow_plaintext" in result.stderr) == (1, True)

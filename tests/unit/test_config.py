@@ -198,7 +198,7 @@ def test_invalid_backup_settings_are_named_without_credentials(setting, value):
 
 def test_a_restore_at_startup_needs_a_location_and_a_valid_time():
     for backup, field in (
-        ({"restore": "latest"}, "backup.to"),
+        ({"restore": "2026-11-30T14:05:00Z"}, "backup.to"),
         ({"to": "backups", "restore": "true"}, "backup.restore"),
     ):
         with pytest.raises(ConfigError) as raised:

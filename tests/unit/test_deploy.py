@@ -18,6 +18,7 @@ from agent.api.metrics import METRICS
 from agent.api.routes import ROUTES
 from agent.config import Config, parse
 from agent.gossip.incidents import AlarmName
+from agent.plaintext import check_encryption
 from agent.reader.site import READER_METRICS
 from cluster.cli import main
 from tests.unit.documents import ROOT, fences, page, pages, rows, sections, ticked
@@ -35,16 +36,29 @@ def config_of(environment: Mapping[str, str]) -> Config:
     return parse(tomllib.loads((DEPLOY / "agent.toml").read_text()), DEPLOY, environment)
 
 
+def compose_services(password):
+    text = re.sub(r"\$\{VALKEY_PASSWORD[^}]*\}", password, page("deploy/compose.yaml"))
+    return yaml.safe_load(text)["services"]
+
+
+def test_compose_allows_plaintext_only_with_every_port_on_loopback():
+    services = compose_services("secret")
+    ports = [port for service in services.values() for port in service.get("ports", ())]
+    assert {port.partition(":")[0] for port in ports} == {"127.0.0.1"}
+    for name in ("eu", "us", "eu-reader", "us-reader"):
+        check_encryption(config_of(services[name]["environment"]))
+
+
 def test_the_agents_of_the_compose_file_find_each_other() -> None:
-    services = documents("compose.yaml")[0]["services"]
+    services = compose_services("secret")
     agents = {name: config_of(services[name]["environment"]) for name in ("eu", "us")}
     urls = {config.advertise: name for name, config in agents.items()}
     assert urls == {f"http://{name}:7401": name for name in agents}
     for name, config in agents.items():
         assert config.agent.region == name
         assert set(config.ring.seeds) == urls.keys() - {config.advertise}
-        assert config.redis.url == f"redis://{name}-valkey:6379/0"
-        assert f"{name}-valkey" in services
+        assert config.redis.url == f"redis://:secret@{name}-valkey:6379/0"
+        assert services[f"{name}-valkey"]["command"][-2:] == ["--requirepass", "secret"]
         mounts = [volume.split(":")[1] for volume in services[name]["volumes"]]
         for path in (config.agent.data_dir, config.ring.secret_file, config.auth.tokens_file):
             assert any(path and path.is_relative_to(mount) for mount in mounts), path
@@ -62,6 +76,7 @@ def test_the_pods_have_configurations_of_their_own() -> None:
     configs = []
     for number in range(spec["replicas"]):
         values = dict(each.split("=", 1) for each in literals)
+        values["REDIS_PASSWORD"] = "secret"
         values["POD_NAME"] = f"{parts['StatefulSet']['metadata']['name']}-{number}"
         for item in container["env"]:
             text = item.get("value", values.get(item["name"]))
@@ -71,6 +86,8 @@ def test_the_pods_have_configurations_of_their_own() -> None:
         configs.append(config_of(values))
     assert [config.name for config in configs] == ["eu-tallyring-0", "eu-tallyring-1"]
     assert [config.advertise for config in configs] == list(configs[0].ring.seeds)
+    assert (configs[0].tls.allow_plaintext, "://:secret@" in configs[0].redis.url) == (False, True)
+    check_encryption(configs[0])
     mounts = [mount["mountPath"] for mount in container["volumeMounts"]]
     assert all(configs[0].agent.data_dir.is_relative_to(m) for m in mounts if "lib" in m)
     probes = [container[f"{kind}Probe"]["httpGet"]["path"] for kind in ("liveness", "readiness")]

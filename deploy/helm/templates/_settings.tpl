@@ -32,6 +32,9 @@ TALLYRING_TLS_KEY_FILE: /run/tallyring-tls/tls.key
 TALLYRING_TLS_CA_FILE: /run/tallyring-tls/ca.crt
 TALLYRING_TLS_MUTUAL: {{ .Values.tls.mutual | default false | quote }}
 {{- end }}
+{{- if .Values.tls.allowPlaintext }}
+TALLYRING_TLS_ALLOW_PLAINTEXT: "true"
+{{- end }}
 {{- range $name, $value := .Values.settings }}
 {{- /* toJson, because a template prints 50000000 as 5e+07. */}}
 {{ $name }}: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}

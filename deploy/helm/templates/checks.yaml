@@ -29,6 +29,16 @@
 {{- if and .Values.tls.mutual (not .Values.tls.secret) }}
 {{- fail "tls.mutual: requires tls.secret" }}
 {{- end }}
+{{- if not (or .Values.tls.secret .Values.tls.allowPlaintext) }}
+{{- fail "tls.secret: required, or scores and tokens would travel unencrypted; to accept that, set tls.allowPlaintext=true. See \"TLS\" in docs/operations/kubernetes.md" }}
+{{- end }}
+{{- if not .Values.tls.allowPlaintext }}
+{{- range $seed := .Values.seeds }}
+{{- if hasPrefix "http:" $seed }}
+{{- fail (printf "seeds: %s must be an https:// URL, unless tls.allowPlaintext is set" $seed) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- range $field := list "continuous" "archive" "restore" }}
 {{- if and (get $.Values.backup $field) (not $.Values.backup.to) }}
 {{- fail (printf "backup.%s: requires backup.to" $field) }}
@@ -42,7 +52,7 @@
 {{- if lt $seconds.keep $seconds.every }}
 {{- fail (printf "backup.keep: must be at least backup.every (%s)" .Values.backup.every) }}
 {{- end }}
-{{- $managed := "^(PEER_DOMAIN|TALLYRING_(AGENT_(REGION|NAME|LISTEN|LISTEN_BASE|DATA_DIR|RUN)|RING_(NAME|ADVERTISE|SEEDS|SHARDS|MACHINES)|REDIS_URL|TLS_(CERT_FILE|KEY_FILE|MUTUAL)|ARCHIVE_ENABLED|BACKUP_(TO|CONTINUOUS|EVERY|KEEP|RESTORE)))$" }}
+{{- $managed := "^(PEER_DOMAIN|TALLYRING_(AGENT_(REGION|NAME|LISTEN|LISTEN_BASE|DATA_DIR|RUN)|RING_(NAME|ADVERTISE|SEEDS|SHARDS|MACHINES)|REDIS_URL|TLS_(CERT_FILE|KEY_FILE|MUTUAL|ALLOW_PLAINTEXT)|ARCHIVE_ENABLED|BACKUP_(TO|CONTINUOUS|EVERY|KEEP|RESTORE)))$" }}
 {{- range $variable, $_ := .Values.settings }}
 {{- if or (regexMatch $managed $variable) (and $.Values.tls.secret (eq $variable "TALLYRING_TLS_CA_FILE")) }}
 {{- fail (printf "settings.%s: the chart sets this variable from its other values" $variable) }}

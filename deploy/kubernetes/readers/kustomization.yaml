@@ -7,5 +7,5 @@ configMapGenerator:
   - name: tallyring
     behavior: merge
     literals:
-      - TALLYRING_RING_MACHINES=http://tallyring-0.tallyring-peers:7401,http://tallyring-1.tallyring-peers:7401
+      - TALLYRING_RING_MACHINES=https://tallyring-0.tallyring-peers:7401,https://tallyring-1.tallyring-peers:7401
       - TALLYRING_REDIS_DETAILS=true

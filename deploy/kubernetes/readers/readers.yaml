@@ -35,6 +35,8 @@ spec:
           secret: {secretName: "tallyring", defaultMode: 0440}
         - name: tmp
           emptyDir: {}
+        - name: tls
+          secret: {secretName: "tallyring-tls", defaultMode: 0440}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -63,10 +65,15 @@ spec:
           lifecycle:
             preStop: {exec: {command: [sleep, "10"]}} # let load balancers drain
           envFrom: [{configMapRef: {name: tallyring}}]
+          env:
+            - name: REDIS_PASSWORD
+              valueFrom: {secretKeyRef: {name: "tallyring", key: redis.password}}
+            - {name: TALLYRING_REDIS_URL, value: "redis://:$(REDIS_PASSWORD)@tallyring-valkey:6379/0"}
           resources: {"requests":{"cpu":"1","memory":"512Mi"}}
           volumeMounts:
             - {name: secrets, mountPath: /run/tallyring, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: tls, mountPath: /run/tallyring-tls, readOnly: true}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler

@@ -79,7 +79,7 @@ class Game(Regions):
 async def running(store, names=("eu",), shards=1, tokens=None, redis_urls=None, day=0, **archive):
     settings = SETTINGS | {
         "ring": SETTINGS["ring"] | {"shards": shards},
-        "backup": {"to": str(store), "every": "14d"},
+        "backup": {"to": str(store), "every": "14d", "restore": ""},  # the store may be unavailable
         "archive": {"enabled": True, "every": "2s"} | archive,
         "auth": {"tokens_file": str(tokens)} if tokens else {},
     }

@@ -233,7 +233,7 @@ async def test_the_backup_process_does_not_outlive_a_killed_agent():
 
 async def test_backups_resume_repeat_and_expire(tmp_path):
     (store := tmp_path / "store").touch()
-    backup = {"to": str(store), "every": "2s", "keep": "2s"}
+    backup = {"to": str(store), "every": "2s", "keep": "2s", "restore": ""}
     async with running("eu", backup=backup) as (ring, session):
         agent = ring["eu"]
         await eventually(lambda: "background_loop_failed" in agent.log.read_text())

@@ -288,6 +288,7 @@ async def test_an_empty_ring_replaces_no_backup_and_can_restore_itself(shards, t
         await site.next_backup("eu")
         ring.kill("eu")
         shutil.rmtree(eu.data_dir)
+        ring.change("eu", "backup", "restore", "")
         await ring.start("eu")
         started_ms = time.time_ns() // 1_000_000
         await eventually(lambda: fails_with(session, eu, "this ring started empty"))
@@ -312,7 +313,6 @@ async def test_an_empty_agent_prefers_a_peer_to_a_backup(shards, tmp_path):
         await eventually(lambda: site.backups("us"))
         ring.kill("us")
         shutil.rmtree(us.data_dir)
-        ring.change("us", "backup", "restore", "latest")
         await ring.start("us")
         await show(site.session, ring, {"ann": 42})
         assert "started_from_backup" not in us.log.read_text()

@@ -106,6 +106,9 @@ async def test_without_a_template_the_ring_must_be_named():
     result = await Cli().call(*line)
     assert (result.exit_code, "--ring" in result.stderr) == (2, True)
     assert "--advertise" in await Cli().fails(*line, "--ring=game", "--listen=0.0.0.0:7401")
+    line += "--ring=game", "--listen=10.0.0.9:7401"
+    assert "--allow-plaintext" in await Cli().fails(*line)
+    assert "check that the agent is running" in await Cli().fails(*line, "--allow-plaintext")
 
 
 async def test_shared_settings_are_inherited_and_their_absence_is_reported(tmp_path, monkeypatch):
@@ -116,6 +119,7 @@ async def test_shared_settings_are_inherited_and_their_absence_is_reported(tmp_p
         "backup": {"to": str(tmp_path / "store"), "keep": "30d"},
         "archive": {"enabled": True},
     }
+    (tmp_path / "store").mkdir()
     async with LocalRing(("eu",), settings=settings) as ring:
         eu, port = ring["eu"], free_port(count=2)
         plain = await Cli().answers(
@@ -149,5 +153,5 @@ async def test_shared_settings_are_inherited_and_their_absence_is_reported(tmp_p
                 old.ring, advertise=f"http://127.0.0.1:{port}", seeds=(eu.url,), machines=()
             ),
             redis=replace(old.redis, port=0),
-            backup=replace(old.backup, restore=""),
+            backup=replace(old.backup, restore="latest"),
         )

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-import yaml
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
@@ -24,6 +23,7 @@ from tests.integration.fixtures.local_ring_rig import ask
 from tests.integration.fixtures.packages_rig import shell
 from tests.integration.fixtures.proxy_rig import ALL_BUILDS, reverse_proxy
 from tests.unit.documents import ROOT, page
+from tests.unit.test_deploy import compose_services
 from tests.waiting import eventually
 
 
@@ -76,7 +76,7 @@ async def test_proxy_routes_to_the_readers_that_are_running(program, writes_to, 
 
 async def test_compose_services_serve_a_write_from_the_other_regions_reader(tmp_path):
     """Each container's command runs as a process, with a port in place of its host name."""
-    services = yaml.safe_load(page("deploy/compose.yaml"))["services"]
+    services = compose_services("valkeypassword")
     names = [name for name, service in services.items() if service.get("pull_policy") == "never"]
     ports, program = (
         {name: free_port() for name in names},
@@ -88,13 +88,16 @@ async def test_compose_services_serve_a_write_from_the_other_regions_reader(tmp_
 
     def local(text, name):
         text = text.replace("0.0.0.0:7401", f"127.0.0.1:{ports[name]}")
-        text = re.sub(r"//([a-z-]+):\d+", lambda match: f"//127.0.0.1:{ports[match[1]]}", text)
+        text = re.sub(r"(?<=[/@])([a-z-]+):\d+", lambda match: f"127.0.0.1:{ports[match[1]]}", text)
         text = re.sub("/(etc|var/lib)/tallyring", str(tmp_path / name), text)
         return text.replace("/run/tallyring", str(tmp_path))
 
     async with AsyncExitStack() as stack:
         for name in ("eu-valkey", "us-valkey"):
-            ports[name] = (await start_server(stack, tmp_path / name, "--save", "")).port
+            *options, password_option, password = services[name]["command"][1:]
+            server = await start_server(stack, tmp_path / name, *options)
+            await server.ask("CONFIG", "SET", password_option.removeprefix("--"), password)
+            ports[name] = server.port
         for name in names:
             (tmp_path / name).mkdir()
             (tmp_path / name / "agent.toml").write_text(local(page("deploy/agent.toml"), name))

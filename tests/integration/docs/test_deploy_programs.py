@@ -72,7 +72,7 @@ def test_the_program_accepts_the_file(name: str, tmp_path: Path) -> None:
     prepare(tmp_path)
     if line[0] == "nginx":
         certify(tmp_path)
-    output = run(line, HOME=str(tmp_path))
+    output = run(line, HOME=str(tmp_path), VALKEY_PASSWORD="password")
     complaints = ("warn", ".service:")  # systemd ignores what it does not know
     assert not any(word in output.lower() for word in complaints), output
     if name == "kubernetes":

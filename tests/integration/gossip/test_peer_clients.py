@@ -8,11 +8,13 @@ from contextlib import suppress
 
 import pytest
 
-from agent.config import GossipSection
+from agent.api.http.listener import HANDSHAKE_RECORD
+from agent.config import GossipSection, TlsSection
 from agent.errors import ExchangeRefused
 from agent.gossip.client import Client
 from agent.gossip.peer_connection import PeerConnection
 from agent.limits import PEER_MESSAGE_BYTES_MAX
+from agent.tls import Tls
 from cluster.commands.api import connection_to
 from cluster.commands.peer_client import call_peer
 
@@ -77,6 +79,26 @@ async def test_a_server_that_is_no_agent_is_refused_alike(answer: bytes, reason:
 
 async def test_an_address_that_no_resolver_takes_is_unreachable() -> None:
     assert await refusals("http://eu..example") == ["unreachable", "unreachable"]
+
+
+@pytest.mark.parametrize(("is_allowed", "first_byte"), [(False, HANDSHAKE_RECORD), (True, b"P")])
+async def test_a_peer_cannot_make_an_agent_send_plaintext(is_allowed, first_byte):
+    """The membership may hold any URL, such as that of an agent that allows plaintext."""
+    received = asyncio.Queue()
+
+    async def serve(reader, writer):
+        await received.put(await reader.read(1))
+        writer.close()
+
+    client = Client(GossipSection(), tls=Tls(TlsSection(allow_plaintext=is_allowed)))
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        # The resolver reads this name as 127.0.0.1, but an agent does not know it as loopback.
+        url = f"http://0x7f000001:{server.sockets[0].getsockname()[1]}"
+        with pytest.raises(ExchangeRefused) as caught:
+            await client.call(PeerConnection(url), SECRET, b"scores")
+        await client.close()
+    assert received.get_nowait() == first_byte
+    assert ("tls.allow_plaintext" in caught.value.detail) == (not is_allowed)
 
 
 def test_an_ipv6_address_needs_no_port() -> None:

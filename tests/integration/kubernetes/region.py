@@ -42,21 +42,28 @@ class Region:
     def __init__(self, cluster, name="eu", *, like=None):
         self.shell = cluster.namespace(name)
         self.name, self.folder, self.run = name, self.shell.folder, self.shell.run
-        self.values, self.has_tls = {}, False
+        self.values, self.has_tls = {}, True
         for file in CREDENTIALS if like else ():
             shutil.copy(like.folder / file, self.folder / file)
+        if like:
+            shutil.copytree(like.folder / "tls", self.folder / "tls")
 
     def set_values(self, *headings, **values):
         """Add the values of these sections of the page to values.yaml, and `values` on top."""
         for changes in (*map(values_of, headings), values):
             self.values = merged(self.values, changes)
-        self.has_tls = "tls" in self.values
         (self.folder / "values.yaml").write_text(yaml.safe_dump(self.values))
 
     def install(self, *headings, **values):
         self.set_values("Install", **SMALL_REQUESTS, region=self.name)
         self.set_values(*headings, **values)
-        self.run("".join(blocks("Install")))
+        credentials, _, installation = blocks("Install")
+        self.run(credentials)
+        self.create_certificate()
+        self.run(installation)
+
+    def create_certificate(self):
+        self.follow("Install", 1, eu=self.name, default=self.name)
 
     def follow(self, heading, *numbers, **replacements):
         """Type a section's commands: all blocks, or those with these numbers."""
@@ -69,8 +76,8 @@ class Region:
     @property
     def variables(self):
         """Those of "Run commands", as shell commands."""
-        _, plain, with_tls = blocks("Run commands")
-        return plain.splitlines(keepends=True)[0] + (with_tls if self.has_tls else "")
+        token, tls, _ = blocks("Run commands")[1].splitlines(keepends=True)
+        return token + (tls if self.has_tls else "")
 
     def connected(self, script, forward=None):
         """The script, while the page's `kubectl port-forward` runs as if in another terminal."""

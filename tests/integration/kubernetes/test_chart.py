@@ -11,7 +11,8 @@ from tests.integration.kubernetes.manifests import generated_files, needs, templ
 from tests.unit.documents import ROOT
 
 pytestmark = needs("helm")
-REQUIRED = ("--set", "region=eu,image=tallyring")
+WITHOUT_TLS = ("--set", "region=eu,image=tallyring")
+REQUIRED = (*WITHOUT_TLS, "--set", "tls.secret=tallyring-tls")
 
 
 def rendered(values):
@@ -81,10 +82,10 @@ def test_replicas_are_in_different_zones_by_default():
 
 
 def test_other_seeds_and_a_service_account_reach_the_agents():
-    objects = rendered("{seeds: ['http://ap.example.com:7401'], backup: {serviceAccount: s3}}")
-    own = [f"http://tallyring-{number}.tallyring-peers.default.svc:7401" for number in (0, 1)]
+    objects = rendered("{seeds: ['https://ap.example.com:7401'], backup: {serviceAccount: s3}}")
+    own = [f"https://tallyring-{number}.tallyring-peers.default.svc:7401" for number in (0, 1)]
     seeds = objects["ConfigMap", "tallyring"]["data"]["TALLYRING_RING_SEEDS"]
-    assert seeds.split(",") == [*own, "http://ap.example.com:7401"]
+    assert seeds.split(",") == [*own, "https://ap.example.com:7401"]
     pod = objects["StatefulSet", "tallyring"]["spec"]["template"]["spec"]
     assert pod["serviceAccountName"] == "s3"
 
@@ -115,6 +116,26 @@ def test_pods_hold_their_settings_as_text():
         (container,) = objects[key]["spec"]["template"]["spec"]["containers"]
         assert {"name": "TALLYRING_X", "value": "a: $$(POD_NAME) $$$$"} in container["env"]
         assert "envFrom" not in container
+
+
+@pytest.mark.parametrize(
+    ("values", "field"),
+    [
+        ("", "tls.secret"),
+        ("regions: {eu: eu.example.com, us: us.example.com}", "tls.secret"),
+        ("tls: {mutual: true, allowPlaintext: true}", "tls.mutual"),
+    ],
+)
+def test_a_release_without_a_certificate_is_rejected(values, field):
+    result = template(*WITHOUT_TLS, values=values)
+    assert (result.returncode, f"{field}: require" in result.stderr) == (1, True)
+
+
+def test_plaintext_is_allowed_only_on_request():
+    variable = "TALLYRING_TLS_ALLOW_PLAINTEXT"
+    assert variable not in template(*REQUIRED).stdout
+    result = template(*WITHOUT_TLS, values="tls: {allowPlaintext: true}")
+    assert (variable in result.stdout, "https://" in result.stdout) == (True, False)
 
 
 def test_without_a_cluster_there_is_no_job_that_a_second_apply_would_fail_on():
@@ -153,7 +174,7 @@ def test_a_changed_setting_restarts_agents_and_readers():
         ("backup: {archive: true}", "backup.archive", "backup.to"),
         ("backup: {restore: latest}", "backup.restore", "backup.to"),
         ("backup: {to: 's3://b', restore: yesterday}", "restore", "latest"),
-        ("tls: {mutual: true}", "tls.mutual", "tls.secret"),
+        ("seeds: ['http://ap.example.com:7401']", "seeds", "tls.allowPlaintext"),
         ("split: true", "split", "2 shards"),
         ("settings: {TALLYRING_RING_SHARDS: 4}", "settings.TALLYRING_RING_SHARDS", "other values"),
     ],

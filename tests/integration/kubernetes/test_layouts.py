@@ -1,7 +1,6 @@
 """Regions, groups, receivers, splits, volumes and restores on real pods."""
 
 import json
-import shutil
 from datetime import UTC, datetime
 from functools import partial
 
@@ -17,12 +16,9 @@ OUTAGE = ("writes", "reads")
 def test_two_regions_with_tls_groups_and_receivers_lose_a_pod_and_certify(cluster):
     layout = {"agents": {"groups": 2}, "receivers": 1, "readers": {"min": 1}}
     eu = Region(cluster)
-    eu.follow("TLS", default="eu")
     eu.install("More regions", "TLS", **layout)
     eu.wait_for_pods()
     us = Region(cluster, "us", like=eu)
-    shutil.copytree(eu.folder / "tls", us.folder / "tls")
-    us.follow("TLS", eu="us", default="us")
     us.install("More regions", "TLS", **layout)
     us.wait_until_healthy()
     eu.open()

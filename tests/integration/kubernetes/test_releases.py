@@ -41,7 +41,7 @@ def test_an_older_release_gains_readers_and_details_only_on_request(control_plan
     shell, values = control_plane.namespace("older"), "--set region=eu,image=tallyring"
     released = export_release("91e760db", tmp_path, ["deploy/helm"])
     shell.run(f"helm install tallyring '{released}/deploy/helm' {values}")
-    upgrade = "helm upgrade tallyring deploy/helm --no-hooks"
+    upgrade = "helm upgrade tallyring deploy/helm --no-hooks --set tls.allowPlaintext=true"
     for options in ("--reuse-values", values, values):
         shell.run(f"{upgrade} {options}")
         assert layout_of(shell) == (False, False)

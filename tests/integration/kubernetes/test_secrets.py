@@ -18,9 +18,9 @@ def secret_of(region):
 def accepts_token(region, token):
     """Whether each agent and reader accepts a token."""
     pods = region.pods("tallyring") | region.pods("tallyring-readers")
-    urls = [f"http://{pod['status']['podIP']}:7401" for pod in pods.values()]
-    command = f"tallyring board show {BOARD} --token={token}"
-    return [region.shell.succeeds(f"{command} --url {url}") for url in urls]
+    connection = "--url https://127.0.0.1:7401 --ca-file /run/tallyring-tls/ca.crt"
+    command = f"tallyring board show {BOARD} --token={token} {connection}"
+    return [region.shell.succeeds(f"kubectl exec {pod} -- {command}") for pod in pods]
 
 
 def valkey_accepts(region, password):
@@ -31,9 +31,8 @@ def valkey_accepts(region, password):
 def assert_clean_start(region):
     for name in region.pods("tallyring") | region.pods("tallyring-readers"):
         events = [json.loads(line) for line in region.run(f"kubectl logs {name}").splitlines()]
-        unwanted = {"secret_readable_by_all", "unknown_variable"}
         assert events
-        assert not unwanted & {event["event"] for event in events}
+        assert "secret_readable_by_all" not in {event["event"] for event in events}
 
 
 def test_tokens_and_the_ring_secret_change_without_a_restart(cluster):

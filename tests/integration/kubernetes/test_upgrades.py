@@ -2,7 +2,6 @@
 
 import shutil
 import time
-from pathlib import Path
 
 import pytest
 import yaml
@@ -10,6 +9,7 @@ import yaml
 from tests.integration.kubernetes.cluster import wait_for
 from tests.integration.kubernetes.manual import IMAGE, RELEASED_IMAGE, blocks
 from tests.integration.kubernetes.region import SMALL, SMALL_REQUESTS, UPGRADE, Region
+from tests.releases import PREVIOUS_VERSION
 from tests.unit.documents import ROOT, fences, sections
 
 pytestmark = pytest.mark.timeout(1_500)
@@ -17,6 +17,14 @@ INVALID = "--set settings.TALLYRING_AGENT_LOG_LEVEL=loud"
 CHANGE = "--set settings.TALLYRING_AGENT_LOG_LEVEL=info"
 BOTH = ["tallyring-0", "tallyring-1"]
 FROZEN_S = 85  # longer than a usual liveness probe would allow
+FILES = ROOT / "deploy/kubernetes"
+(OVERLAY,) = blocks("Without Helm", "yaml")
+PING = "kubectl exec deployment/tallyring-valkey -- valkey-cli ping"
+
+
+def released_blocks(released_tree, heading, language="sh"):
+    text = (released_tree / "docs/operations/kubernetes.md").read_text()
+    return [fence.body for fence in fences(sections(text, 2)[heading]) if fence.info == language]
 
 
 def restart_in_place(region, pod):
@@ -82,40 +90,56 @@ def test_stalled_first_installation_is_repaired(cluster):
     region.open()
 
 
-def test_upgrade_from_the_released_chart_keeps_volumes_and_secrets(cluster, released_tree):
+def test_upgrade_from_the_released_chart_keeps_its_data_and_switches_to_tls(cluster, released_tree):
     region = Region(cluster)
-    released_page = (released_tree / "docs/operations/kubernetes.md").read_text()
-    install = [it.body for it in fences(sections(released_page, 2)["Install"]) if it.info == "sh"]
+    region.has_tls = False
+    install = released_blocks(released_tree, "Install")
     region.set_values(**SMALL_REQUESTS, region="eu", image=RELEASED_IMAGE)
     region.run("".join(install).replace("deploy/", f"{released_tree}/deploy/"))
     region.open()
 
     def kept():
         objects = region.shell.get("secrets,configmaps")
-        data = objects["Secret", "tallyring"]["data"], objects["ConfigMap", "tallyring"]["data"]
+        settings = objects["ConfigMap", "tallyring"]["data"]
+        settings.pop("TALLYRING_TLS_ALLOW_PLAINTEXT", None)
+        data = objects["Secret", "tallyring"]["data"], settings
         return region.identities("pvc"), region.identities("pods -l app=tallyring-valkey"), data
 
-    before = kept()
+    before, pods = kept(), region.identities()
+    upgrade = f"helm upgrade tallyring deploy/helm --reuse-values --set image={IMAGE}"
     with region.playing():
-        region.run(f"helm upgrade tallyring deploy/helm --reuse-values --set image={IMAGE}")
+        assert "tls.allowPlaintext" in region.shell.attempt(upgrade).stderr
+        assert region.identities() == pods
+        region.run(f"{upgrade} --set tls.allowPlaintext=true")
         region.wait_until_healthy()
         assert kept() == before
         region.run("helm rollback tallyring")
         region.wait_until_healthy()
-        region.set_values(image=IMAGE)
+        region.set_values("Without TLS", image=IMAGE)
         region.follow("Upgrade")
         region.wait_until_healthy()
     assert kept() == before
     for pod in (region.pods("tallyring") | region.pods("tallyring-readers")).values():
         assert pod["spec"]["containers"][0]["image"] == IMAGE
 
+    with region.playing():
+        region.create_certificate()
+        region.set_values("Install")
+        region.follow("Upgrade")
+        region.wait_until_healthy()
+    region.has_tls = True
+    with region.playing():
+        region.set_values(tls={"allowPlaintext": False})
+        region.follow("Upgrade")
+        region.wait_until_healthy()
+    region.has_tls = False
+    assert "requires TLS" in region.status()
 
-def write_overlay(region, files, *, has_readers):
-    """The page's overlay for a lone region, with requests that fit on the nodes."""
-    overlay = blocks("Without Helm", "yaml")[0].replace("0.eu.example.com", "1.us.example.com")
-    overlay = yaml.safe_load(overlay)
-    if not has_readers:
-        del overlay["components"]
+
+def write_overlay(region, files, text, *literals):
+    """A page's overlay for a lone region, with requests that fit on the nodes."""
+    overlay = yaml.safe_load(text.replace("0.eu.example.com", "1.us.example.com"))
+    overlay["configMapGenerator"][0]["literals"] += literals
     path = "/spec/template/spec/containers/0/resources"
     patch = yaml.safe_dump([{"op": "replace", "path": path, "value": SMALL}])
     overlay["patches"] = [{"target": {"kind": "StatefulSet|Deployment"}, "patch": patch}]
@@ -123,20 +147,38 @@ def write_overlay(region, files, *, has_readers):
     shutil.copytree(files, region.folder / "tallyring/deploy/kubernetes", dirs_exist_ok=True)
 
 
-def test_kustomize_files_upgrade_an_installation_and_add_readers(cluster):
-    """`released/` is deploy/kubernetes as it was before the chart."""
+def test_kustomize_files_install_a_region_with_tls_and_a_redis_password(cluster):
     region = Region(cluster, "us")
-    write_overlay(region, Path(__file__).with_name("released"), has_readers=False)
+    write_overlay(region, FILES, OVERLAY)
     region.run("sh deploy/secrets.sh .")
-    region.follow("Without Helm")
+    region.follow("Without Helm", default="us")
     region.open()
-    kept = region.identities("pvc"), region.identities("pods -l app=tallyring-valkey")
-
-    with region.playing(region.route("tallyring", "tallyring")):
-        write_overlay(region, ROOT / "deploy/kubernetes", has_readers=True)
-        region.run("kubectl apply -k .")
-        region.wait_until_healthy()
-    assert (region.identities("pvc"), region.identities("pods -l app=tallyring-valkey")) == kept
+    assert "NOAUTH" in region.shell.attempt(PING).stdout
     with region.playing():
         region.run("kubectl delete pod tallyring-0")
         region.wait_until_healthy()
+
+
+def test_kustomize_files_upgrade_a_released_installation(cluster, released_tree):
+    region = Region(cluster, "us")
+    region.has_tls = False
+    (released_overlay,) = released_blocks(released_tree, "Without Helm", "yaml")
+    write_overlay(region, released_tree / "deploy/kubernetes", released_overlay)
+    region.run("sh deploy/secrets.sh .")
+    region.run("".join(released_blocks(released_tree, "Without Helm")))
+    region.open()
+    volumes = region.identities("pvc")
+
+    with region.playing(may_fail=("reads",)):
+        region.follow("Upgrade from the files of 0.10")
+        overlay = released_overlay.replace(PREVIOUS_VERSION, IMAGE.rpartition(":")[2])
+        write_overlay(region, FILES, overlay, "TALLYRING_TLS_ALLOW_PLAINTEXT=true")
+        region.follow("Without Helm", 1, default="us")
+        region.wait_until_healthy()
+    region.has_tls = True
+    with region.playing():
+        write_overlay(region, FILES, OVERLAY)
+        region.run("kubectl apply -k .")
+        region.wait_until_healthy()
+    assert region.identities("pvc") == volumes
+    assert "NOAUTH" in region.shell.attempt(PING).stdout

@@ -10,6 +10,8 @@ from tests.integration.machines.guide import AWS_VARIABLES, CHECK, follow_guide,
 LIST, LAG, RESTORE = blocks("upgrade", "Roll back")
 (BACK_UP,) = blocks("runbook", "Back up")
 CREDENTIALS = AWS_VARIABLES + CHECK.splitlines(keepends=True)[0]
+CONFIG = "/etc/tallyring/agent.toml"
+WITHOUT_TLS = "/^cert_file/d; /^key_file/d; s/https:/http:/g"
 
 
 @pytest.mark.timeout(1200)
@@ -22,6 +24,12 @@ async def test_upgrade_and_rollback_keep_exact_totals(fleet):
 
     (install,) = blocks("install", "From a Git URL")
     await workstation.run(install + REFRESH)
+    process_id = (await eu.service())["MainPID"]
+    await eu.run(f"sudo sed -i.kept '{WITHOUT_TLS}' {CONFIG}")
+    assert "tls.allow_plaintext" in await eu.fail(UPGRADE)
+    assert (await eu.service())["MainPID"] == process_id
+    assert RELEASED in await eu.run("/opt/tallyring/bin/tallyring --version")
+    await eu.run(f"sudo mv {CONFIG}.kept {CONFIG}")
     for machine in (eu, us):
         async with game.playing():
             await machine.run(UPGRADE)

@@ -38,6 +38,7 @@ def wildcard_reader(agent, port):
     twin.folder = agent.folder.with_name("reader")
     twin.folder.mkdir()
     twin.settings = agent.settings | {"agent": {"region": "eu", "listen": f"0.0.0.0:{port}"}}
+    twin.settings["tls"] = agent.settings.get("tls", {}) | {"allow_plaintext": True}
     twin.write_config()
     return LocalReader(twin)
 

@@ -234,6 +234,7 @@ async def test_wildcard_address_warns_and_raises_an_alarm_once_there_are_peers()
         ring = regions.ring
         ring.change("a", "agent", "listen", f"0.0.0.0:{ring['a'].port}")
         ring.change("a", "ring", "advertise", "")
+        ring.change("a", "tls", "allow_plaintext", True)
         await regions.start("a")
         assert "advertise_missing" in ring["a"].log.read_text()
         read = regions.alarm_reader("a")
