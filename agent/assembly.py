@@ -331,6 +331,7 @@ def assemble(
         "leagues": leagues.run,
         "policy": services.policy.run,
         "overload": services.overload.run,
+        "saturation": partial(services.watch_saturation, services.queue.latency.under_load_s),
         "regions": partial(share_regions, services),
         "silent_shards": shards.silent.run,
         "rank_reads": services.watch_reads,

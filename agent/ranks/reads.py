@@ -28,6 +28,7 @@ from agent.ranks.staleness import Staleness
 from agent.ranks.steps import NoIndex, Reading, Selection, Step
 from agent.ranks.ties import LookUp, TieBreaker, with_margin
 from agent.ranks.views import View, shared_ranks, view_of
+from agent.scheduling.latency import Latency
 from agent.shards import NO_SHARD, shard_of
 
 READS_MAX = 64  # per script call
@@ -77,6 +78,7 @@ class Ranks:
     ) -> None:
         self.sets = SortedSets(config, client, own, watermarks, replica)
         self.staleness = Staleness(self.sets, config.projection)
+        self.latency = Latency()
         self._ties = TieBreaker(look_up)
         self.replicas = ReplicaHealth(replica, self.sets.shards) if replica else None
         self._coalescer: Coalescer[_Queue, Step, View]
@@ -116,7 +118,7 @@ class Ranks:
                     hint="to page further, pass `next` from the previous page as `cursor`",
                 )
         step = Step("range", NO_SHARD, offset, skipped, offset + limit - skipped, group=group)
-        return self._run(board_window, step, profiles)
+        return self.latency.timed(self._run(board_window, step, profiles))
 
     def page_from(
         self,
@@ -131,7 +133,7 @@ class Ranks:
         above, below = (limit, 0) if cursor.backward else (0, limit)
         step = Step("around", NO_SHARD, cursor.member, above, below, group=group)
         step = step.at(cursor.composite, board_window.encoding)
-        return self._run(board_window, step, profiles, cursor.reached_ms)
+        return self.latency.timed(self._run(board_window, step, profiles, cursor.reached_ms))
 
     async def member(
         self,
@@ -146,7 +148,8 @@ class Ranks:
 
         If `group` has a name, a member of another group is not ranked.
         """
-        view = await self._run(board_window, self._member_step(member, neighbors, group), profiles)
+        step = self._member_step(member, neighbors, group)
+        view = await self.latency.timed(self._run(board_window, step, profiles))
         if view.member_at is None and group is not None and group.name:
             return await self.page(board_window, 0, 0, group)
         return view

@@ -139,6 +139,7 @@ class ReaderGroup:
                 services.follower.loop.run,
                 services.poller.loop.run,
                 services.overload.run,
+                services.watch_saturation,
                 services.shards.silent.run,
                 services.watch_reads,
                 frontend.live.run,

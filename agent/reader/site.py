@@ -29,7 +29,6 @@ from agent.api.server import Site
 from agent.errors import Unavailable
 from agent.reader.forwarding import forward
 from agent.reader.services import ReaderServices
-from agent.region.overload import Reads
 from agent.region.reader_reports import ReaderReports
 from agent.service.admin.readiness import region_rank_reasons
 from agent.shards import ShardId
@@ -172,8 +171,8 @@ class ReaderSite:
             return f"cannot read ranks: {services.ranks.sets.health.error}"
         if problem := services.ranks.sets.unreadable.problem():
             return problem
-        if services.overload.gives_way(Reads.FRIENDS):
-            return "overloaded and shedding rank reads; raise agent.readers, or add machines"
+        if problem := services.overload_problem():
+            return f"it {problem}; raise agent.readers, or add machines"
         return ""
 
     async def report(self) -> NoReturn:

@@ -6,7 +6,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 from agent.boards.bans import BanIndex
 from agent.boards.catalog import Board, BoardWindow, Catalog
@@ -19,7 +19,8 @@ from agent.gossip.ring_secret import Secrets, name_of_secret
 from agent.ranks.reads import Ranks
 from agent.region.consistency import FreshnessCache
 from agent.region.counts import Counts
-from agent.region.overload import Overload
+from agent.region.overload import Overload, Reads
+from agent.region.saturation import Saturation
 from agent.region.shard_client import Shards
 from agent.region.standings import Standings
 from agent.shards import ring_name
@@ -69,6 +70,7 @@ class RankRegion(ABC):
     counts: Counts = field(default_factory=Counts)
     freshness: FreshnessCache = field(init=False)
     overload: Overload = field(init=False)
+    saturation: Saturation = field(init=False)
     windows: dict[tuple[str, str | None], BoardWindow] = field(default_factory=dict)
     awaited: dict[tuple[str, str, str | None], asyncio.Future[bool]] = field(default_factory=dict)
 
@@ -76,7 +78,21 @@ class RankRegion(ABC):
         """Create the derived components."""
         overload = Overload(self.config.api.late_ms_max, self.ranks.backlog_s)
         object.__setattr__(self, "overload", overload)
+        object.__setattr__(self, "saturation", Saturation(self.config.api.late_ms_max))
         object.__setattr__(self, "freshness", FreshnessCache(self.now_ms))
+
+    async def watch_saturation(self, *waits: Callable[[], float]) -> NoReturn:
+        """Sample the waits of rank reads, and these further ones, until cancelled."""
+        await self.saturation.run(self.ranks.backlog_s, self.ranks.latency.under_load_s, *waits)
+
+    def overload_problem(self) -> str:
+        """How this process is overloaded, to follow its name; empty if it is not."""
+        if self.overload.gives_way(Reads.FRIENDS):
+            delay_ms = self.overload.late_s * 1_000
+            return f"is overloaded (queueing delay {delay_ms:.0f} ms) and is shedding rank reads"
+        if wait_s := self.saturation.excessive_wait_s():
+            return f"is overloaded (requests typically wait {wait_s * 1_000:.0f} ms)"
+        return ""
 
     @property
     @abstractmethod

@@ -27,6 +27,7 @@ from agent.replica.operation import Answer, Merged, Operation, StoreOperation
 from agent.replica.received import Merge, RepairCorrupt
 from agent.replica.state import State
 from agent.scheduling import batching
+from agent.scheduling.latency import Latency
 from agent.store.async_store import AsyncStore
 from agent.store.committer import Commit, Committer
 
@@ -129,6 +130,7 @@ class CommitQueue:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread = threading.Thread(target=self._write, name="tallyring-writer", daemon=True)
         self._ended: asyncio.Future[None] | None = None
+        self.latency = Latency()  # of entries
         self.state = committer.state
         self.cells = committer.cells
         # Error factories, by cause. `refusing` rejects all operations, as on a full disk.
@@ -160,6 +162,10 @@ class CommitQueue:
             wait_s = 1 + lane.cost // COST_PER_S
             hint = f"try again in {wait_s} s"
             raise Unavailable("busy", reason, hint=hint, retry_after_s=wait_s)
+        committing = self._commit(operation, cost, lane)
+        return await (self.latency.timed(committing) if operation.is_entries else committing)
+
+    async def _commit(self, operation: Operation, cost: int, lane: _Lane) -> Receipt:
         if cost > OFFLOADED_COST_MIN and isinstance(operation, Write) and self._async_store:
             lane.cost += cost
             try:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from agent.entry import rfc3339
 from agent.gossip.incidents import AlarmName
 from agent.projection.memory import Memory
-from agent.region.overload import Reads
 from agent.service.services import Services
 
 
@@ -29,12 +28,11 @@ def rank_alarms(services: Services, who: str) -> dict[AlarmName, str]:
             f"{who} skips unavailable Redis replicas: {replicas}; ranks are read from the other"
             " servers. Restart or remove each replica, or restore access to it"
         )
-    overload = services.overload
-    if overload.gives_way(Reads.FRIENDS):
+    if problem := services.overload_problem():
         sentences["overload"] = (
-            f"{who} is overloaded (queueing delay {overload.late_s * 1_000:.0f} ms) and is"
-            " shedding rank reads; entries are still accepted. Set agent.readers, restart the agent"
-            " and send clients to agent.readers_listen; or add shards or machines"
+            f"{who} {problem}; entries are still accepted. Set agent.readers, restart the agent"
+            " and send clients to agent.readers_listen; or, if writes are slow, add shards or"
+            " machines"
         )
     readers = services.readers
     if readers is not None and readers.are_expected and (problems := readers.failing()):

@@ -14,8 +14,12 @@ import aiohttp
 import pytest
 
 from agent.boards.catalog import BoardWindow
+from agent.ranks.reads import READS_MAX
+from agent.ranks.sorted_sets import SortedSets
 from agent.ranks.views import View
 from agent.region.overload import SAMPLES, Overload, Reads
+from agent.service.admin.rank_alarms import rank_alarms
+from agent.store.committer import Committer
 from cluster.expected import BoardSpec
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Proxy
@@ -190,6 +194,47 @@ async def test_readers_relieve_an_overloaded_agent(session, tmp_path, monkeypatc
                 # A restart clears the alarm anyway, so let the load last.
                 await eventually(lambda: responses[clients_url] > 5 * len(boards))
             await eventually(friends, equals=[7])
+
+
+@pytest.mark.parametrize("kind", ["writes", "reads"])
+async def test_a_saturated_agent_raises_the_alarm_although_it_sheds_nothing(
+    tmp_path, monkeypatch, kind
+):
+    monkeypatch.setattr("agent.region.saturation.SAMPLE_S", 0.02)
+    commit, read, delay_s = Committer.run, SortedSets.read, 0.0
+
+    def slow_commit(*arguments):
+        time.sleep(delay_s)
+        return commit(*arguments)
+
+    async def slow_read(*arguments, **options):
+        await asyncio.sleep(delay_s)
+        return await read(*arguments, **options)
+
+    monkeypatch.setattr(Committer, "run", slow_commit)
+    monkeypatch.setattr(SortedSets, "read", slow_read)
+    async with _board(tmp_path, 2_000) as api:
+        ranks, window = api.services.ranks, api.services.window("b", None)
+
+        async def writer():
+            entries = [{"member": member, "add": 1} for member in MEMBERS[:50]]
+            while True:
+                assert (await api.post("/v1/boards/b/entries", {"entries": entries})).status == 200
+
+        async def reader():
+            while True:
+                await ranks.member(window, "m001", 0)
+
+        def is_raised():
+            assert api.services.overload.late_s == ranks.backlog_s() == 0
+            return "overload" in rank_alarms(api.services, "eu")
+
+        delay_s = 0.6 if kind == "writes" else 0.3
+        clients = [writer] * 20 if kind == "writes" else [reader] * 4 * READS_MAX
+        async with background(*(each() for each in clients)):
+            await eventually(is_raised)
+        delay_s = 0.0
+        await eventually(is_raised, equals=False)
 
 
 async def test_reads_are_shed_by_their_wait_while_the_event_loop_is_responsive(
