@@ -287,8 +287,8 @@ class Eraser:
                 "copies",
                 f"older copies of the database remain ({copies[0]}{more})",
                 "after a split, run 'tallyring ring split --config FILE --clean'; delete those that"
-                " a restore or a rejoin left, once no removed_data alarm names them; snapshots"
-                " expire automatically",
+                " a restore left; import and then delete those in removed/; snapshots expire"
+                " automatically",
             )
         else:
             self.waits.clear("copies")
