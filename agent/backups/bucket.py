@@ -38,9 +38,10 @@ class Bucket:
         self.url = backup_location("URL", url, Path())
         self.folder = None if self.url.startswith(S3) else Path(self.url)
         with self._errors("open"):
-            if create and self.folder is not None:
-                self.folder.mkdir(parents=True, exist_ok=True)
-            self._store = _s3_store(self.url) if self.folder is None else FolderStore(self.folder)
+            if self.folder is None:
+                self._store = _s3_store(self.url)
+            else:
+                self._store = FolderStore(self.folder, self._require_mount, create=create)
 
     def folders(self, prefix: str = "") -> list[str]:
         """The sorted names of the folders directly in a folder."""
@@ -87,6 +88,11 @@ class Bucket:
         if isinstance(self._store, FolderStore):
             with self._errors("read an object that a restore needs"):
                 self._store.check_readable(ring)
+
+    def check_large_writes(self, key: str) -> None:
+        """Test the requests that only large objects need, with a small temporary object."""
+        with self._errors("store large objects, so a backup over 8 MiB would fail"):
+            self._store.check_large_writes(key)
 
     def lacks_any(self, keys: Sequence[str]) -> bool:
         """Whether a folder lacks one of these objects. S3 is not asked: it charges per request."""

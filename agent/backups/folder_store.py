@@ -5,26 +5,35 @@ from __future__ import annotations
 import errno
 import os
 import secrets
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 
 from agent.backups.object_store import BLOCK_BYTES, Stored
 from agent.config import NAME
-from agent.store.gradual_files import STEP_BYTES, sync_step
-from agent.store.lock import sync_file, sync_folder
+from agent.store.gradual_files import STEP_BYTES, paced_step
+from agent.store.lock import sync_file
 
 KEY_SEGMENTS = 4  # see catalog.py
 
 
 class FolderStore:
-    """An `ObjectStore`. It skips entries whose names cannot be part of a key."""
+    """An `ObjectStore`. It skips entries whose names cannot be part of a key.
 
-    def __init__(self, root: Path) -> None:
-        if not root.is_dir():
+    Args:
+        require_mount: raises an error unless the right file system is mounted at the folder.
+    """
+
+    def __init__(self, root: Path, require_mount: Callable[[], None], *, create: bool) -> None:
+        self._root, self._require_mount = root, require_mount
+        if root.is_dir():
+            return
+        if not create:
             raise FileNotFoundError("no such folder")
-        self._root = root
+        with self._open_folders(root):
+            pass
 
     def folders(self, prefix: str) -> list[str]:
         """The sorted names of the folders directly in a folder."""
@@ -59,20 +68,53 @@ class FolderStore:
     def write(self, key: str, content: IO[bytes]) -> None:
         """Sync in small steps, because the agent's writes may wait for the same disk."""
         path = self._root / key
-        unfinished = path.with_name(f"{path.name}#{secrets.randbits(63)}")  # never listed
-        path.parent.mkdir(parents=True, exist_ok=True)
-        try:
-            with unfinished.open("xb") as file:
-                while block := content.read(STEP_BYTES):
-                    file.write(block)
-                    sync_step(unfinished)
-                file.flush()
-                sync_file(file.fileno())
-            unfinished.replace(path)
-        finally:
-            unfinished.unlink(missing_ok=True)
-        for parent in Path(key).parents:
-            sync_folder(self._root / parent)
+        unfinished = f"{path.name}#{secrets.randbits(63)}"  # never listed
+        with self._open_folders(path.parent) as folders:
+            folder = folders[-1]
+            opener = partial(os.open, mode=0o666, dir_fd=folder)
+            try:
+                with open(unfinished, "xb", opener=opener) as file:
+                    while block := content.read(STEP_BYTES):
+                        file.write(block)
+                        with paced_step():
+                            sync_file(file.fileno(), data_only=True)
+                    file.flush()
+                    sync_file(file.fileno())
+                os.replace(unfinished, path.name, src_dir_fd=folder, dst_dir_fd=folder)
+            finally:
+                with suppress(FileNotFoundError):
+                    os.unlink(unfinished, dir_fd=folder)
+            for each in reversed(folders):
+                sync_file(each)
+
+    @contextmanager
+    def _open_folders(self, folder: Path) -> Iterator[list[int]]:
+        """Create a folder in the store; yields the descriptors of the folders down to it.
+
+        After an unmount, a path leads to the disk beneath. A descriptor stays on its file system,
+        so the mount is checked once the first one is open, and everything is created through it.
+        """
+        path = next(each for each in (self._root, *self._root.parents) if each.exists())
+        with ExitStack() as stack:
+            try:
+                handles = [os.open(path, os.O_RDONLY | os.O_DIRECTORY)]
+                stack.callback(os.close, handles[0])
+                self._require_mount()
+                if not os.path.samestat(os.fstat(handles[0]), path.stat()):
+                    raise OSError("its file system was mounted or unmounted meanwhile")
+                for name in folder.relative_to(path).parts:
+                    path /= name
+                    with suppress(FileExistsError):
+                        os.mkdir(name, dir_fd=handles[-1])
+                    handles.append(os.open(name, os.O_RDONLY | os.O_DIRECTORY, dir_fd=handles[-1]))
+                    stack.callback(os.close, handles[-1])
+                yield handles
+            except PermissionError as error:
+                error.filename = str(path)  # instead of a name relative to a descriptor
+                raise
+
+    def check_large_writes(self, key: str) -> None:
+        """Nothing to check: objects of any size are written alike."""
 
     def delete(self, key: str) -> None:
         """Delete an object, and its folder if that is then empty."""

@@ -30,5 +30,8 @@ class ObjectStore(Protocol):
     def write(self, key: str, content: IO[bytes]) -> None:
         """Store the content of a seekable file durably and atomically."""
 
+    def check_large_writes(self, key: str) -> None:
+        """Fail if only small objects can be written. It may use the key for a temporary object."""
+
     def delete(self, key: str) -> None:
         """Delete an object if it exists."""

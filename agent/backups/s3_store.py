@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import cache
+from io import BytesIO
 from math import ceil
 from typing import IO, TYPE_CHECKING
 
@@ -31,6 +32,7 @@ UPLOAD_BYTES_PER_S_MIN = 8 * 2**10
 _CREDENTIAL = re.compile(r"AWS_\w*(KEY|KEY_ID|TOKEN)")
 _ENDPOINT = re.compile(r"AWS_(\w+_)?ENDPOINT(_URL(_S3|_STS)?)?")
 _REGION = re.compile(r"AWS_(DEFAULT_)?REGION")
+_REJECTION = re.compile(r"status code: (400|501)\b")
 _ERROR_CODE = re.compile(r"<Code>(\w+)</Code>")
 _OMITTED = re.compile(r"(?<=://)[^/\s]*@|\?\S*| in [\d.]+\w*s\b.*?(?= - )")  # user, query, timing
 
@@ -41,6 +43,7 @@ class S3Store:
     def __init__(self, url: str) -> None:
         _check_environment()
         self._url = url
+        self._part_checksums = ["CRC64NVME", "SHA256"]  # R2 needs the first; older stores lack it
         self._uploader = cache(self._new_uploader)
         with _errors():
             self._client = self._new_client({"timeout": TRANSFER, "read_timeout": STALL})
@@ -80,28 +83,60 @@ class S3Store:
 
     def write(self, key: str, content: IO[bytes]) -> None:
         """Upload an object, in parts if it is large."""
+        if content.seek(0, os.SEEK_END) > PART_BYTES:
+            self._write_parts(key, content)
+        else:
+            self._put(key, content, "SHA256", in_parts=False)
+
+    def check_large_writes(self, key: str) -> None:
+        """Upload a small object as a part, and delete it."""
+        self._write_parts(key, BytesIO(b"probe"))
+        self.delete(key)
+
+    def _write_parts(self, key: str, content: IO[bytes]) -> None:
+        """Use the first checksum that the store accepts on parts, and prefer it from then on."""
+        rejections = []
+        for checksum in self._part_checksums:
+            try:
+                self._put(key, content, checksum, in_parts=True)
+            except OSError as error:
+                if not _REJECTION.search(str(error)):
+                    raise
+                rejections.append(str(error))
+            else:
+                self._part_checksums = [*dict.fromkeys((checksum, *self._part_checksums))]
+                return
+        raise OSError("; ".join(dict.fromkeys(rejections)))
+
+    def _put(self, key: str, content: IO[bytes], checksum: str, *, in_parts: bool) -> None:
         size_bytes = content.seek(0, os.SEEK_END)
         content.seek(0)
         part_bytes = max(PART_BYTES, ceil(size_bytes / PARTS_MAX))
         in_flight_blocks = ceil(min(size_bytes, PARTS_AT_ONCE * part_bytes) / BLOCK_BYTES)
         with _errors():
-            client = self._uploader(in_flight_blocks)
-            client.put(key, content, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+            self._uploader(in_flight_blocks, checksum).put(
+                key,
+                content,
+                use_multipart=in_parts,
+                chunk_size=part_bytes,
+                max_concurrency=PARTS_AT_ONCE,
+            )
 
     def delete(self, key: str) -> None:
         """Delete an object if it exists."""
         with _errors(), suppress(FileNotFoundError):
             self._client.delete(key)
 
-    def _new_uploader(self, in_flight_blocks: int) -> obstore.store.S3Store:
+    def _new_uploader(self, in_flight_blocks: int, checksum: str) -> obstore.store.S3Store:
         """The library's read timeout ignores an upload's progress, so allow time for its size."""
         sending = timedelta(seconds=in_flight_blocks * BLOCK_BYTES / UPLOAD_BYTES_PER_S_MIN)
-        return self._new_client({"timeout": STALL + sending})
+        return self._new_client({"timeout": STALL + sending}, checksum)
 
-    def _new_client(self, timeouts: ClientConfig) -> obstore.store.S3Store:
+    def _new_client(self, timeouts: ClientConfig, checksum: str = "") -> obstore.store.S3Store:
         config: S3Config = {"disable_bulk_delete": True}  # some stores lack it
-        if os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "").lower() != "when_required":
-            config["checksum_algorithm"] = "SHA256"  # Object Lock requires one
+        calculation = os.environ.get("AWS_REQUEST_CHECKSUM_CALCULATION", "")
+        if checksum and calculation.lower() != "when_required":
+            config["checksum_algorithm"] = checksum  # Object Lock requires one
         return obstore.store.S3Store.from_url(
             self._url,
             config=config,

@@ -63,6 +63,28 @@ def test_an_unavailable_store_is_neither_empty_nor_written(point):
     assert [*point.iterdir()] == []
 
 
+@pytest.mark.parametrize("checks", range(1, 8))
+def test_an_unmount_after_any_check_leaves_the_disk_beneath_empty(point, monkeypatch, checks):
+    """Like a lazy unmount, a rename keeps open folders usable, and changes what the path names."""
+    (point.parent / "a.mount").write_text(f"Where={point}")
+    left = [True] * checks
+
+    def is_mount(path):
+        is_mounted = Path(path) == point and bool(left) and left.pop()
+        if is_mounted and not left:
+            point.rename(point.with_name("detached"))
+            point.mkdir()
+        return is_mounted
+
+    monkeypatch.setattr("os.path.ismount", is_mount)
+    with pytest.raises(StoreError):  # noqa: PT012
+        bucket = bucket_at(str(point / "new/store"))
+        for _ in range(checks):
+            bucket.write("ring/eu/key", b"x")
+    assert not left
+    assert [*point.iterdir()] == []
+
+
 @pytest.mark.parametrize(
     ("table", "is_hidden"),
     [

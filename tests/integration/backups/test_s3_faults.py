@@ -1,5 +1,6 @@
 """The S3 client against a loopback server that is overloaded, slow or strict."""
 
+import hashlib
 import os
 import threading
 import time
@@ -12,9 +13,12 @@ from agent.backups import s3_store
 from agent.backups.bucket import Bucket
 from agent.backups.object_store import BLOCK_BYTES
 from agent.errors import StoreError
+from tests.integration.backups.test_backup_folder import machine  # noqa: F401
 from tests.integration.fixtures.s3 import s3_environment
 
 CONTENT = os.urandom(5 * BLOCK_BYTES)
+INVALID = 400, b"<Error><Code>InvalidRequest</Code></Error>"
+NOT_IMPLEMENTED = 501, b"<Error><Code>NotImplemented</Code></Error>"
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -30,6 +34,9 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def do_GET(self):
+        if "list-type" in self.path:
+            self.respond(200, b"<ListBucketResult></ListBucketResult>")
+            return
         start = int(self.headers.get("Range", "bytes=0-")[6:].partition("-")[0])
         self.server.requests.append(start)
         size = len(CONTENT)
@@ -43,12 +50,18 @@ class Handler(BaseHTTPRequestHandler):
             left -= len(block)
             time.sleep(self.server.block_s)
         self.server.requests.append(size)
+        sent = {name: value for name, value in self.headers.items() if "-checksum-" in name}
+        algorithm = next((name.rpartition("-")[2] for name in sent), None)
+        is_part = "partNumber" in self.path
         if len(self.server.requests) <= self.server.rejections:
             self.respond(503, b"<Error><Code>SlowDown</Code></Error>")
-        elif ("x-amz-checksum-sha256" in self.headers) != self.server.requires_checksum:
-            self.respond(400, b"<Error><Code>InvalidRequest</Code></Error>")
+        elif is_part and algorithm not in self.server.part_checksums:
+            self.respond(*self.server.part_error)
+        elif not is_part and (algorithm == "sha256") != self.server.requires_checksum:
+            self.respond(*INVALID)
         else:
-            self.respond(200)
+            self.server.signed_hashes.append(self.headers["x-amz-content-sha256"])
+            self.respond(200, **sent)
 
     def do_POST(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
@@ -67,6 +80,8 @@ def server():
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.requests, server.rejections, server.block_s = [], 0, 0
         server.requires_checksum, server.daemon_threads = True, False
+        server.part_checksums, server.part_error = ["sha256", "crc64nvme"], INVALID
+        server.signed_hashes, server.break_after_bytes = [], len(CONTENT)
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             with s3_environment(f"http://127.0.0.1:{server.server_port}"):
@@ -109,6 +124,32 @@ def test_parts_grow_with_the_object(server, monkeypatch):
     monkeypatch.setattr(s3_store, "PARTS_MAX", 3)
     Bucket("s3://bucket").write("key", CONTENT)
     assert (len(server.requests), sum(server.requests)) == (3, len(CONTENT))
+
+
+@pytest.mark.parametrize(
+    ("checksum", "error"),
+    [("crc64nvme", NOT_IMPLEMENTED), ("sha256", INVALID), ("sha256", NOT_IMPLEMENTED)],
+    ids=["R2", "older", "older-501"],
+)
+def test_parts_have_a_checksum_that_the_store_accepts(server, monkeypatch, checksum, error):
+    monkeypatch.setattr(s3_store, "RETRY", timedelta(0))
+    server.part_checksums, server.part_error = [checksum], error
+    bucket, parts = Bucket("s3://bucket"), [os.urandom(s3_store.PART_BYTES), b"rest"]
+    bucket.write("key", b"".join(parts))
+    assert {*server.signed_hashes} == {hashlib.sha256(part).hexdigest() for part in parts}
+    server.requests.clear()
+    bucket.write("key", b"".join(parts))
+    assert len(server.requests) == len(parts)
+
+
+def test_a_small_backup_is_stored_and_reports_that_parts_fail(server, machine):  # noqa: F811
+    machine.store, server.part_checksums = "s3://bucket", []
+    with pytest.raises(StoreError, match=r"over 8 MiB would fail.*InvalidRequest"):
+        machine.back_up()
+    assert len(server.signed_hashes) == 3  # the list, the database and the manifest
+    server.part_checksums = ["sha256"]
+    machine.back_up()
+    assert server.requests[-1].startswith("/bucket/ring/eu/probe")  # deleted
 
 
 def test_objects_are_deleted_singly(server):
