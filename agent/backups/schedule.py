@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from agent.backups.catalog import Lineage, ShardBackup
 from agent.backups.erasure_list import upload_erasures
+from agent.backups.folder_watch import FolderWatch
 from agent.backups.merging import NOT_MERGED, BackupMerge, own_lineage, own_part
 from agent.backups.position import Position
 from agent.backups.region_wait import wait_for_regions
@@ -104,6 +105,7 @@ class BackupSchedule:
         self._position_loop = BackgroundLoop(
             "backup_checks", self._check_position, retry_s=retry_s, survives=survives
         )
+        self._folder_watch = FolderWatch(backup.to)
         self._shipper = None
         if backup.continuous:
             on_need, on_loss = self._loop.wake, self._position_loop.wake
@@ -148,13 +150,18 @@ class BackupSchedule:
         return None if self._shipper is None else self._shipper.pending_s()
 
     def is_overdue(self) -> bool:
-        """Whether several uploads in a row are missing. Without any, time counts from startup."""
+        """Whether the folder does not respond, or several uploads in a row are missing.
+
+        Without any upload, time counts from startup.
+        """
         if (age_s := self.age_s()) is None or self.every_s is None:
             return False
         waited_s = time.monotonic() - self._began_s if self.taken_ms is None else age_s
         pending_s_max = max(PENDING_S_MAX, OVERDUE_INTERVALS * self._upload_every_s)
         is_behind = self._joined.is_set() and (self.pending_s() or 0) > pending_s_max
-        return is_behind or waited_s > OVERDUE_INTERVALS * self.every_s
+        return (
+            self._folder_watch.is_silent or is_behind or waited_s > OVERDUE_INTERVALS * self.every_s
+        )
 
     def has_stored_erasure(self, name: bytes) -> bool | None:
         """Whether this process has found or put a name's hash at `backup.to`; None without one."""
@@ -178,6 +185,8 @@ class BackupSchedule:
                 tasks.create_task(self._position_loop.run())
                 if self._config.served[0] == 0:
                     tasks.create_task(self._erasure_loop.run())
+                if not self._config.backup.to.startswith(S3):
+                    tasks.create_task(self._folder_watch.run())
                 if self._shipper is not None:
                     tasks.create_task(self._shipper.run())
 

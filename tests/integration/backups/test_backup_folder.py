@@ -1,5 +1,6 @@
 """Uploads, retention and the commands, on a real database and a folder, without an agent."""
 
+import asyncio
 import errno
 import json
 import os
@@ -14,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.backups import folder_watch
 from agent.backups.bucket import Bucket
 from agent.backups.catalog import Lineage, ShardBackup, complete_backups, read_manifest
 from agent.backups.download import download_part
@@ -28,6 +30,7 @@ from agent.workers.runner import Worker
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.s3 import s3_environment
 from tests.integration.fixtures.store_rig import SqliteBench
+from tests.waiting import eventually
 
 MINUTE, DAY = 60_000, 86_400_000
 LIST = f"{'a' * 16}.{'b' * 64}.1.list"
@@ -125,6 +128,24 @@ def test_no_single_sync_or_deletion_is_large(machine, monkeypatch):
         machine.back_up()
     assert sum(size > 4 * STEP_BYTES for size in synced.values()) == 3  # copy, compressed, stored
     assert max(steps) < 2 * STEP_BYTES
+
+
+async def test_a_folder_is_silent_while_a_query_blocks(tmp_path, monkeypatch):
+    os.mkfifo(pipe := tmp_path / "pipe")  # opening it blocks until there is a writer
+    monkeypatch.setattr(folder_watch, "query_file_system", Path.read_bytes)
+    monkeypatch.setattr(folder_watch, "POLL_S", 0)
+    monkeypatch.setattr(folder_watch, "SILENT_S", 0.2)
+    watch = folder_watch.FolderWatch(pipe)
+    running = asyncio.create_task(watch.run())
+    try:
+        await eventually(lambda: watch.is_silent)
+        with await asyncio.to_thread(pipe.open, "wb"):
+            pipe.unlink()
+            pipe.touch()
+        await eventually(lambda: watch.is_silent, equals=False)
+    finally:
+        running.cancel()
+        await asyncio.wait([running])
 
 
 def test_a_restart_repeats_no_backup(machine):

@@ -31,6 +31,11 @@ pytestmark = pytest.mark.skipif(
 
 # The second mount is what systemd makes of ReadWritePaths.
 BOOT = 'mount --bind "$1" /etc/fstab && mount --bind "$2" "$2" && shift 2 && exec "$@"'
+# A FUSE daemon that responds to no request, until its input ends.
+SILENT = (
+    "exec 3<>/dev/fuse && mount --internal-only --no-canonicalize --types fuse"
+    ' --options fd=3,rootmode=40000,user_id=0,group_id=0 silent "$1" && read -r line'
+)
 
 
 def booted(agent, fstab, point):
@@ -89,3 +94,40 @@ async def test_an_agent_serves_without_its_mount_and_resumes_backups(tmp_path):
             assert await asyncio.to_thread(process.wait, 30) == 2
         assert f"{point} is not mounted" in agent.log.read_text().splitlines()[-1]
         assert [*point.iterdir(), *agent.data_dir.glob("*.db")] == []
+
+
+async def test_a_silent_mount_raises_the_alarm_within_a_minute(tmp_path):
+    """The agent is idle and its backup is complete, so no upload would notice."""
+    point, fstab = tmp_path / "point", tmp_path / "fstab"
+    point.mkdir()
+    fstab.touch()
+    settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 1}}
+    async with LocalRing(["eu"], settings=settings) as ring, aiohttp.ClientSession() as session:
+        agent = ring["eu"]
+        await ring.stop("eu")
+        ring.change("eu", "backup", "to", str(point))
+        ring.change("eu", "backup", "continuous", False)
+        alarms = partial(alarms_at, session, agent.url)
+
+        async def has_backup():
+            return complete_backups(Bucket(str(point)).objects())
+
+        with booted(agent, fstab, point) as process:
+            await eventually(has_backup)
+            line = [
+                "nsenter",
+                f"--target={process.pid}",
+                "--mount",
+                "sh",
+                "-c",
+                SILENT,
+                "sh",
+                point,
+            ]
+            daemon = await asyncio.create_subprocess_exec(*line, stdin=subprocess.PIPE)
+            try:
+                async with following_advice("backup", "its mount responds promptly", alarms):
+                    run_beside(process, "umount", "--lazy", "--no-canonicalize", point)
+                    daemon.stdin.close()
+            finally:
+                await daemon.communicate(b"\n")
