@@ -207,9 +207,9 @@ def test_release_stages_run_separately_and_include_every_folder(run_ci, tmp_path
         f"test-all PYTEST_ARGS=tests/integration/ring --ignore={bad_day}",
     ]
     stages = ["generated", "new", "ring", "unit", "oldest-python", "newest", "oldest-clients"]
-    stages += ["oldest-cryptography", "four-shards", "dates"]
+    stages += ["oldest-cryptography", "oldest-redis", "four-shards", "dates"]
     separate_calls = [test_calls(stage) for stage in stages]
-    assert [len(calls) for calls in separate_calls] == [1, 1, 2, 1, 1, 2, 1, 1, 1, 2]
+    assert [len(calls) for calls in separate_calls] == [1, 1, 2, 1, 1, 2, 1, 1, 1, 1, 2]
     assert test_calls() == [call for calls in separate_calls for call in calls]
 
 

@@ -153,7 +153,8 @@ async def test_groups_without_room_are_unavailable_until_there_is_room(tmp_path,
         used = int((await agent.redis.info("memory"))["used_memory"])
         size = await agent.redis.memory_usage(KEYS.board("b", "all"))  # the index is larger
         await agent.redis.flushall()
-        await agent.redis.config_set("maxmemory-policy", policy, "maxmemory", used - size)
+        await agent.redis.config_set("maxmemory-policy", policy)
+        await agent.redis.config_set("maxmemory", used - size)
         async with agent.projecting():
             await eventually(agent.projector.memory.waiting, equals=[("b", "all")])
             assert await shown(agent) is None

@@ -147,7 +147,8 @@ async def test_full_redis_serves_ranks_with_stored_profiles_until_there_is_room(
     size = await agent.redis.memory_usage(KEYS.served)
     used = (await agent.redis.info("memory"))["used_memory"]
     await agent.redis.flushall()
-    await agent.redis.config_set("maxmemory-policy", policy, "maxmemory", used - size // 2)
+    await agent.redis.config_set("maxmemory-policy", policy)
+    await agent.redis.config_set("maxmemory", used - size // 2)
     async with agent.projecting():
         await eventually(agent.projector.memory.waiting, equals=[PROFILES_ID])
         rename(agent, {"m0001": "New", "m0002": None})

@@ -178,7 +178,7 @@ async def test_no_key_is_left_without_its_end(server: EmbeddedValkey, tmp_path: 
 
         async def checked(board: str = "points") -> None:
             for key in cast("list[bytes]", await agent.redis.keys(f"lb:*{board}:*")):
-                at_ms = int(await agent.redis.pexpiretime(key))
+                at_ms = await agent.expiry_ms(key)
                 # Beside the open day there may be the one before, whose grace is not over.
                 day = re.search(rb":(day:[0-9-]+)", key)
                 expires_ms = (
@@ -225,7 +225,7 @@ async def test_a_filling_key_has_its_end_too(
 
         async def watched(one: Backfill, fillings: list[Filling]) -> None:
             for key in [filling.key for filling in fillings if filling.id[0] == "points"]:
-                ends.append(int(await made.redis.pexpiretime(key)))  # noqa: PERF401
+                ends.append(await made.expiry_ms(key))  # noqa: PERF401
             await swap(one, fillings)
 
         monkeypatch.setattr(Backfill, "_swap", watched)

@@ -151,7 +151,8 @@ async def test_a_replica_that_lost_its_primary_is_not_served(
                 """Whether its replicas no longer follow it, as after a change of the password."""
                 for _, port, _ in (await primary.ask("ROLE"))[2]:
                     (replica,) = (each for each in servers.servers if each.port == int(port))
-                    await replica.ask("CONFIG", "SET", "masterauth", "old", "masteruser", "nobody")
+                    await replica.ask("CONFIG", "SET", "masterauth", "old")
+                    await replica.ask("CONFIG", "SET", "masteruser", "nobody")
                     await primary.ask("CLIENT", "KILL", "TYPE", "replica")
                 roles = [await each.ask("ROLE") for each in servers.servers]
                 followers = [role for role in roles if role[2] == primary.port]

@@ -216,7 +216,7 @@ async def equal(session: aiohttp.ClientSession, agent: LocalAgent, writers: Writ
             assert least <= score <= least + writers.unsure[name.decode()], name
         for key in cast("list[bytes]", await redis.keys("lb:*")):
             assert b":new" not in key, key
-            ends = await redis.pexpiretime(key.decode())
+            ends = await redis.pttl(key.decode())
             assert (ends > 0) == (b":day:" in key), (key, ends)
     await send(session, agent, "POST", "/v1/audit", {})
 

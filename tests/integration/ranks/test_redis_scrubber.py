@@ -171,13 +171,13 @@ async def test_a_key_without_its_end_gets_it_back(server: EmbeddedValkey, tmp_pa
         # Just after midnight, yesterday's is followed as well.
         window = max(placed.window.id for placed in agent.projector.followed_windows("days"))
         for key in (KEYS.board("days", window), KEYS.meta("days", window)):
-            ends = int(await agent.redis.pexpiretime(key))
+            ends = await agent.expiry_ms(key)
             assert ends > 0
             await agent.redis.persist(key)
             before = redis_scrubber.counts.keys
             await redis_scrubber.compare(("days", window))
             assert redis_scrubber.counts.keys == before + 1
-            again = int(await agent.redis.pexpiretime(key))
+            again = await agent.expiry_ms(key)
             assert abs(again - ends) <= EXPIRY_SLACK_MS
 
 
