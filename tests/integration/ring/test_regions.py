@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-import aiohttp
+import time
+from contextlib import AsyncExitStack
 
+import aiohttp
+from tallyring.redis import AsyncReader
+from yarl import URL
+
+from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,
@@ -21,14 +27,42 @@ from tests.waiting import eventually
 FOLLOWING = 'tallyring_projection_phase{phase="following"}'
 
 
+async def isolated_write_shows_as_lag(session, ring, redis_link):
+    """eu-2 loses its peers and Redis at once. Its sibling reports the lag, but stays current."""
+    ring.cut_off("eu-2")
+    redis_link.cut()
+    await add(session, ring["eu-2"], "m", 1_000)
+    written_s, url = time.time(), ring["eu-1"].url
+    async with AsyncReader(ring["eu-1"].redis_url) as reader:
+
+        async def is_renewed():
+            return (await reader.top("b")).as_of["us"].timestamp() > written_s
+
+        await eventually(is_renewed)
+        assert (await reader.top("b")).as_of["eu"].timestamp() < written_s
+    age_ms = int(1_000 * (time.time() - written_s))
+    async with session.get(f"{url}/v1/boards/b/entries?limit=2") as response:  # not cached
+        page = await response.json()
+    assert [entry["score"] for entry in page["entries"]] == [111]
+    assert page["as_of"]["eu"] < page["as_of"]["us"]
+    assert page["max_lag_ms"] >= age_ms
+    assert "Tallyring-Stale" not in response.headers
+    async with session.get(f"{url}/v1/boards/b/entries?max_lag_ms={age_ms}") as response:
+        assert (await response.json())["code"] == "too_stale"
+    async with session.get(f"{url}/readyz?for=current") as response:
+        assert response.status == 200
+
+
 async def test_two_agents_of_one_region_and_one_of_another(
     session: aiohttp.ClientSession,
 ) -> None:
-    async with LocalRing(("us",), settings=SETTINGS) as ring:
+    async with LocalRing(("us",), settings=SETTINGS, links=True) as ring, AsyncExitStack() as stack:
         first = await ring.add("eu-1", start=False)
         ring.change("eu-1", "agent", "region", "eu")
         await ring.start("eu-1")
-        ring.use_redis("eu-2", first.redis_url)
+        redis = URL(first.redis_url)
+        link = await stack.enter_async_context(Proxy((redis.host, redis.port)))
+        ring.use_redis("eu-2", str(redis.with_port(link.address[1])))
         await ring.add("eu-2", start=False)
         ring.change("eu-2", "agent", "region", "eu")
         await ring.start("eu-2")
@@ -57,6 +91,7 @@ async def test_two_agents_of_one_region_and_one_of_another(
             return all(cell["lag_ms"] is not None and cell["rows"] == 0 for cell in matrix)
 
         await eventually(all_known)
+        await isolated_write_shows_as_lag(session, ring, link)
         await ring.stop("eu-2")  # its region is known only as far as its slowest agent
         one = (await send(session, ring["us"], "GET", "/v1/counters/x"))["as_of"]
 
