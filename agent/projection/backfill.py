@@ -236,7 +236,7 @@ class Backfill:
         """Delete the string keys of counters from an old generation, for one SCAN page."""
         key_names = self._writer.client.keys
         cursor, keys = await self._writer.keys(cursor, key_names.counters)
-        names = [key.removeprefix(key_names.counter_prefix) for key in keys]
+        names = [key_names.counter_in(key) for key in keys]
         # Banned counters are in no set, but their values are served.
         policy, scope = self.windows.policy, filling.board_window.scope
         hidden = [n for n in names if policy.hides(n, scope) and not policy.erases(n, scope)]
@@ -245,7 +245,9 @@ class Backfill:
             existing = await self._parts.read(_existing_counters, filling=filling, names=hidden)
         change = Change()
         for name, key in zip(names, keys, strict=True):
-            if name not in existing:
+            if key != key_names.counter(name):  # of the other form, which a script may not access
+                await self._writer.client.command("UNLINK", key)
+            elif name not in existing:
                 change.drop_unless_in(filling.key, name, key)
         if change:
             await self._writer.write(change)

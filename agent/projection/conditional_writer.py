@@ -129,10 +129,17 @@ class ConditionalWriter:
     ) -> None:
         """Apply a change and advance the watermark atomically. `change` is not modified.
 
+        If the change is too large for one command, only its last part is written with `moved`.
+
         moved: the new watermark; by default, `next()`.
         head: also write its `vv` and `as_of`.
         """
-        moved, change = moved or self.next(), change.copy()
+        *earlier, last = change.split()
+        for part in earlier:
+            await self.write(part)
+        if moved is not None and earlier:
+            moved = replace(moved, batch=self.watermark.batch + 1)
+        moved, change = moved or self.next(), last.copy()
         fields = moved.steps_of() | (moved.includes() if head else {})
         change.fields(
             self.client.keys.progress if self.is_preparing else self.client.keys.watermark,

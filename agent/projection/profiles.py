@@ -20,6 +20,7 @@ from agent.crdt.profile import PROFILE_SLOT, as_json
 from agent.crdt.space import PROFILES_SPACE
 from agent.projection.parts import Parts
 from agent.projection.window import WindowId
+from agent.ranks.connection import Command
 from agent.ranks.profiles import MARKER, profile_keys
 from agent.ranks.scripts import Change
 from agent.store.profiles import has_profiles, profiles_after, read_profiles
@@ -180,18 +181,21 @@ class ProfileHash:
 
     async def _remove(self, members: list[bytes]) -> None:
         """Remove members. Where the ACL denies HDEL, refill the hash without them."""
+        pages = [members[at : at + PAGE_PROFILES] for at in range(0, len(members), PAGE_PROFILES)]
         try:  # probe outside the script, which a denial would abort halfway
             await self._client.command("HDEL", f"{self._keys.filling}:probe", "probe")
         except NoPermissionError:
-            stored = [await self._client.command("HMGET", key, *members) for key in self._targets()]
-            if any(chain.from_iterable(stored)):
+            reads: list[Command] = [
+                ("HMGET", key, *page) for key in self._targets() for page in pages
+            ]
+            if any(chain.from_iterable(await self._client.pipeline(reads))):
                 logger.warning("redis_denies_hdel", hint="add +hdel +hscan to the agent's ACL")
                 await self.refill(serve=False)
             return
-        for start in range(0, len(members), PAGE_PROFILES):
+        for page in pages:
             change = Change()
             for key in self._targets():
-                change.delete_fields(key, members[start : start + PAGE_PROFILES])
+                change.delete_fields(key, page)
             await self._writer.write(change)
 
     async def _marker(self) -> bytes | None:

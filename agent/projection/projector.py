@@ -18,6 +18,7 @@ import structlog
 from redis.exceptions import OutOfMemoryError, RedisError
 
 from agent.boards.catalog import BoardWindow
+from agent.boards.definition import COUNTERS
 from agent.config import Config
 from agent.projection.clamping import check_clamping
 from agent.projection.conditional_writer import ConditionalWriter, WatermarkMismatch
@@ -460,6 +461,7 @@ class Projector:
         claim = self._claim(state)
         decision = self._decide(live, progress, state)
         if not isinstance(decision, Wait | Refuse):
+            await self._choose_counter_keys()
             await self.siblings.read_reports()
             self._writer.is_stale |= self._is_behind_peers()
         match decision:
@@ -506,6 +508,13 @@ class Projector:
         self._projected_log = claim.log
         self._enter(self._following_phase())
         await self._follow(self._follower)
+
+    async def _choose_counter_keys(self) -> None:
+        """Test how the server finds hash tags. That changes when its database becomes clustered."""
+        keys, is_greedy = self._client.keys, await self._client.has_greedy_tags()
+        if keys.has_greedy_tags not in (None, is_greedy):
+            self.rebuild_requests.add_boards([COUNTERS])
+        keys.has_greedy_tags = is_greedy
 
     def _is_behind_peers(self) -> bool:
         return self._is_catching_up() or self.siblings.are_ahead()

@@ -18,12 +18,15 @@ from agent.limits import TIME_MS_MAX
 from agent.projection.schedule import AHEAD_MS
 
 
-def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) -> bytes:
+def window_index(
+    board: Board, stored: Iterable[str], tenure: str, now_ms: int, has_greedy_tags: bool = False
+) -> bytes:
     """Encode a board's index.
 
     Args:
         stored: IDs of the windows that this shard keeps in Redis.
         tenure: lets a direct reader recognize an index from before a rebuild or takeover.
+        has_greedy_tags: see `Keys`.
     """
     names = board.window_names()
     open_windows: dict[str, dict[str, int]] = {}
@@ -53,6 +56,8 @@ def window_index(board: Board, stored: Iterable[str], tenure: str, now_ms: int) 
         "rounded": board.scoring.rounded,
         "tenure": tenure,
     }
+    if has_greedy_tags:
+        index["greedy_tags"] = True
     if board.has_items:
         index["members"] = "items"
     if board.definition is not None and board.definition.bands:

@@ -206,7 +206,8 @@ class MaterialisedWindows:
             change.unlink(key)
             return
         ids = self._boards.get(name, ())
-        index = window_index(board, ids, self.rebuild_queue.tenure, self.clock.now_ms())
+        tenure, now_ms = self.rebuild_queue.tenure, self.clock.now_ms()
+        index = window_index(board, ids, tenure, now_ms, bool(self._keys.has_greedy_tags))
         change.put_metadata(key, index)
 
     def remove(self, window: MaterialisedWindow, change: Change) -> None:

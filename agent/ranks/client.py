@@ -107,7 +107,7 @@ class RankClient:
         self.keys = Keys(shard)
         servers = Servers.of(url)
         options: dict[str, Any] = dict(parse_url(servers.url))
-        self.endpoint = Endpoint.of(options)
+        self.endpoint = Endpoint.of(options, servers.cluster_hosts)
         self._timeout_s = timeout_s
         self._timed_out = False  # of the last command
         self._blocked_until_s: dict[tuple[str, ...], float] = {}
@@ -140,6 +140,18 @@ class RankClient:
             self._blocked_until_s[parts] = time.monotonic() + BLOCKED_RETRY_S
             return None
         return _decoded(parts, reply)
+
+    async def has_greedy_tags(self) -> bool:
+        """Whether the server would put a counter with braces in its name into another slot."""
+        keys = self.keys.absent, self.keys.counter_prefix + b"{id}"
+        try:
+            await self._send([("EVAL", "return 1", len(keys), *keys)], harmless=ResponseError)
+        except ResponseError as error:
+            if is_cross_slot(error):
+                return True
+            self.renewal.demand()
+            raise
+        return False
 
     async def hashes(self, keys: Sequence[str]) -> list[dict[bytes, bytes]]:
         """Whole hashes; empty ones for missing keys."""

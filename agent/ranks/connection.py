@@ -13,6 +13,7 @@ import ssl
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeAlias, cast
 
 import hiredis
@@ -51,14 +52,14 @@ class Endpoint:
     reply_timeout_s: float | None
 
     @classmethod
-    def of(cls, options: Mapping[str, Any]) -> Endpoint:
+    def of(cls, options: Mapping[str, Any], cluster_hosts: Sequence[str] = ()) -> Endpoint:
         """Convert the options that redis-py's `parse_url` returns."""
         kind = options.get("connection_class")
         tls = {name: value for name, value in options.items() if name.startswith("ssl_")}
         return cls(
             address=(options.get("host", "localhost"), int(options.get("port", REDIS_PORT))),
             path=options.get("path", "") if kind is UnixDomainSocketConnection else None,
-            tls=RedisTls(tls) if kind is SSLConnection else None,
+            tls=RedisTls(tls, cluster_hosts) if kind is SSLConnection else None,
             username=options.get("username"),
             password=options.get("password"),
             db=options.get("db", 0),
@@ -108,7 +109,14 @@ class Connection(asyncio.Protocol):
                 if endpoint.path is not None:
                     await loop.create_unix_connection(lambda: self, endpoint.path)
                 else:
-                    await loop.create_connection(lambda: self, *endpoint.address, ssl=tls)
+                    connect = partial(
+                        loop.create_connection, lambda: self, *endpoint.address, ssl=tls
+                    )
+                    await (
+                        endpoint.tls.verified(connect, endpoint.address)
+                        if endpoint.tls
+                        else connect()
+                    )
         except (OSError, ValueError) as error:  # ValueError: an invalid host name
             raise _connection_error(f"cannot connect to {endpoint}", error) from error
         if endpoint.username:

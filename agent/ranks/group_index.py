@@ -33,7 +33,7 @@ REBUILDING = "-"
 INDEX_SUFFIXES = (":groups", ":members")
 ID_BYTES, SORT_KEY_BYTES = 4, 8
 NO_ID, NO_SCORE = bytes(ID_BYTES), bytes(SORT_KEY_BYTES)
-UPDATES_MAX = 250  # per step: each adds up to 26 arguments to one command, and Lua allows 8,000
+UPDATES_MAX = 150  # per step: each adds up to 26 arguments to one command; see STEP_ARGUMENTS_MAX
 _OFFSET = 2**63
 
 _Part: TypeAlias = bytes | Literal[False]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeAlias, TypeVar
 
@@ -78,6 +79,8 @@ class Keys:
     watermark, progress: the hashes with the watermark, and with its draft before a full rebuild.
     absent: a key that is never created, for writes without an effect.
     boards, counters: patterns of all keys of boards, and of all counters.
+    has_greedy_tags: the server takes a hash tag from a key's last braces, as a clustered Redis
+        Enterprise does, so a counter's name must not add a `}`. None until that was tested.
     """
 
     def __init__(self, shard: int = 0) -> None:
@@ -92,8 +95,10 @@ class Keys:
         self.progress = f"{self._prefix}wm:new"
         self.absent = f"{self._prefix}absent"
         self.boards = f"[lt][br]:{tag}:*"  # one SCAN for windows (lb) and their indexes (tr)
-        self.counters = f"ct:{tag}:*"
+        self.counters = f"ct:{tag}*"
         self.counter_prefix = f"ct:{tag}:".encode()
+        self._hex_prefix = f"ct:{tag}hex:".encode()
+        self.has_greedy_tags: bool | None = None
 
     def board(self, board: str, window: str) -> str:
         """The sorted set of a board's window."""
@@ -109,7 +114,16 @@ class Keys:
 
     def counter(self, name: bytes) -> bytes:
         """The string with a counter's value."""
+        if self.has_greedy_tags and b"}" in name:
+            return self._hex_prefix + name.hex().encode()
         return self.counter_prefix + name
+
+    def counter_in(self, key: bytes) -> bytes:
+        """The name in a counter's key of either form."""
+        if key.startswith(self._hex_prefix):
+            with suppress(ValueError):
+                return bytes.fromhex(key.removeprefix(self._hex_prefix).decode())
+        return key.removeprefix(self.counter_prefix)
 
     def window_index(self, board: str) -> bytes:
         """The string that lists a board's windows for direct readers."""

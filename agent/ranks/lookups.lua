@@ -1,10 +1,10 @@
 -- Reads members' fields from the hashes of details and profiles. Prepended to scripts that do so.
 
--- A value or false per member. Nil if the key cannot be read, so that callers use the databases.
-local function fields_of(key, members)
+-- A command's value or false per member. Nil if `call` returns an error.
+local function values_of(call, command, key, members)
   local values = {}
-  for first = 1, #members, 1000 do -- `unpack` has a stack of 8,000
-    local part = redis.pcall('HMGET', key, unpack(members, first, math.min(first + 999, #members)))
+  for first = 1, #members, 1000 do -- see STEP_ARGUMENTS_MAX
+    local part = call(command, key, unpack(members, first, math.min(first + 999, #members)))
     if part.err then
       return nil
     elseif #members <= 1000 then
@@ -15,6 +15,11 @@ local function fields_of(key, members)
     end
   end
   return values
+end
+
+-- Nil if the hash cannot be read, so that callers use the databases.
+local function fields_of(key, members)
+  return values_of(redis.pcall, 'HMGET', key, members)
 end
 
 -- C if a shard's hash of profiles is current, S if it was filled before a takeover, M if missing.

@@ -55,6 +55,11 @@ class Servers(NamedTuple):
     sentinel_password: str | None = None
     sentinel_username: str | None = None
 
+    @property
+    def cluster_hosts(self) -> list[str]:
+        """The configured hosts of a cluster; none for another kind."""
+        return [host for host, _ in self.addresses if self.kind == "cluster"]
+
     @classmethod
     def of(cls, url: str) -> Servers:
         """Parse a URL.
@@ -122,7 +127,7 @@ class Finder:
         self._slot = crc_hqx(tag.encode(), 0) % SLOTS
         self._replica = replica
         self._endpoint = replace(
-            Endpoint.of(options),
+            Endpoint.of(options, servers.cluster_hosts),
             db=0,
             client_name=None,
             connect_timeout_s=None,

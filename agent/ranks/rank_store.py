@@ -34,6 +34,7 @@ class RankStore:
         self.reads = RankClient(
             url, timeout_s, READ_CONNECTIONS_MAX, renewal, shard=shard, finder=finder
         )
+        self.reads.keys = self.writes.keys  # so that audits use the keys that the projector chose
         self.replica = (
             RankClient(url, timeout_s, READ_CONNECTIONS_MAX, shard=shard, replica=True)
             if replica

@@ -345,7 +345,7 @@ for i, fields in ipairs(steps) do
     for _, member in ipairs(home and subject or {}) do
       table.insert(shown_in(home), member)
     end
-    parts = home and kind == 'scores' and call('ZMSCORE', home.key, unpack(subject)) or {}
+    parts = home and kind == 'scores' and values_of(call, 'ZMSCORE', home.key, subject) or {}
   elseif kind == 'sample' then
     for k, position in ipairs(home and subject or {}) do
       if position >= home.size then

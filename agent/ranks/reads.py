@@ -36,7 +36,7 @@ ROWS_MAX = 16_000  # per script call, over all shards, unless one read alone nee
 SMALL_ROWS_MAX = 32  # per shard; larger reads queue separately, so they do not delay small ones
 SEARCH_ROWS = 8  # locating a row in a set costs about as much as reading this many
 OFFSET_MAX = 10_000  # of a page on a sharded ring: each shard returns all rows up to there
-AMONG_MAX = 5_000  # members of one call; Lua's `unpack` takes 8,000
+AMONG_MAX = 5_000  # members of one call
 # Reads wait this long for the index of a new grouping, which is enough for a small window.
 INDEX_TRIES, INDEX_RETRY_S = 20, 0.05
 

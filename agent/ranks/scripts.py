@@ -8,6 +8,8 @@ adds data, that is a SET, which a full Redis rejects. Otherwise it is an UNLINK,
 from __future__ import annotations
 
 import hashlib
+import re
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
@@ -21,15 +23,18 @@ from agent.ranks.group_index import UPDATES_MAX, IndexUpdate, index_keys, remova
 from agent.ranks.keys import DETAILS_SUFFIX, META_SUFFIX, Guard
 
 Argument: TypeAlias = str | bytes | int
+Key: TypeAlias = str | bytes
 ScriptCall: TypeAlias = tuple[Sequence[Argument], Sequence[Argument]]  # keys and arguments
 
-# Lua's `unpack` puts a step's arguments on a stack of 8,000.
-STEP_ARGUMENTS_MAX = 4_000
+# ElastiCache Serverless allows a command 3,999 arguments. These leave room for the fixed ones.
+STEP_ARGUMENTS_MAX = KEYS_MAX = 3_900
 # Redis' msgpack for Lua knows strings, and no binary type.
 pack: Callable[[Sequence[object]], bytes] = msgpack.Packer(use_bin_type=False).pack
 # Small steps of one call; Redis runs about a million per second.
 STEPS_MAX = 1_000
 _COMMANDS_WITHOUT_DATA = {"UNLINK", "DROP", "ZREM", "HDEL", "RENAME", "PEXPIRE", "PERSIST"}
+# The part that all keys of a window have in common.
+_WINDOW = re.compile(rb"lb:[^:]*:[^:]*:.*?(?=@|:(new|meta|groups|members|details)\b|$)")
 
 
 class Script:
@@ -66,14 +71,12 @@ class _Step(NamedTuple):
     """A step of apply.lua.
 
     adds: whether it needs free memory.
-    updates: those of a `GROUPS` step, which may both add and remove.
     """
 
     command: str
-    keys: Sequence[Argument]
-    arguments: Sequence[Argument]
+    keys: Sequence[Key]
+    arguments: Sequence[Any]
     adds: bool
-    updates: Sequence[IndexUpdate] = ()
 
 
 class Change:
@@ -85,7 +88,7 @@ class Change:
 
     def __init__(self) -> None:
         self._steps: list[_Step] = []
-        self._keys: list[Argument] = []
+        self._keys: list[Key] = []
         self._sets: set[str] = set()  # whose members or meta change
 
     def __bool__(self) -> bool:
@@ -95,16 +98,44 @@ class Change:
         self._steps.append(step)
         self._keys += step.keys
 
-    def _step(self, command: str, keys: Sequence[Argument], *arguments: Argument) -> None:
+    def _step(self, command: str, keys: Sequence[Key], *arguments: Argument) -> None:
         self._append(_Step(command, keys, arguments, command not in _COMMANDS_WITHOUT_DATA))
 
     def copy(self) -> Change:
         """A change with the same steps, which can be extended independently."""
         copy = Change()
-        copy._steps += self._steps
-        copy._keys += self._keys
-        copy._sets |= self._sets
+        copy._extend(self)
         return copy
+
+    def _extend(self, other: Change) -> None:
+        self._steps += other._steps
+        self._keys += other._keys
+        self._sets |= other._sets
+
+    def split(self) -> list[Change]:
+        """Changes that each fit in one command; usually just this one.
+
+        The steps for one window stay together and in order, so it still changes atomically.
+        """
+        if self._key_count() <= KEYS_MAX:
+            return [self]
+        by_window = defaultdict[bytes, Change](Change)
+        for step in self._steps:
+            by_window[_window_in(step.keys[-1])]._append(step)
+        for name in self._sets:
+            by_window[_window_in(name)]._sets.add(name)
+        parts, room = list[Change](), 0
+        for change in by_window.values():
+            count = change._key_count()
+            if count > room:
+                parts.append(Change())
+                room = KEYS_MAX
+            parts[-1]._extend(change)
+            room -= count
+        return parts
+
+    def _key_count(self) -> int:
+        return len({*self._keys}) + 2 * len(self._sets)
 
     def without_additions(self) -> Change:
         """The part of this change that a full Redis accepts."""
@@ -113,8 +144,8 @@ class Change:
         for step in self._steps:
             if not step.adds:
                 rest._append(step)
-            elif step.updates:
-                rest.index(str(step.keys[0]), [*map(removals_in, step.updates)])
+            elif step.command == "GROUPS":
+                rest.index(str(step.keys[0]), [*map(removals_in, step.arguments)])
         return rest
 
     @property
@@ -125,31 +156,31 @@ class Change:
     def add(self, key: str, scores_and_members: Sequence[bytes]) -> None:
         """Set scores; scores and members alternate."""
         self._sets.add(key)
-        self._packed("ZADD", key, scores_and_members)
+        self._in_parts("ZADD", key, scores_and_members)
 
-    def _packed(self, command: str, key: str, arguments: Sequence[object]) -> None:
+    def _in_parts(self, command: str, key: str, arguments: Sequence[object]) -> None:
         adds = command not in _COMMANDS_WITHOUT_DATA
         for start in range(0, len(arguments), STEP_ARGUMENTS_MAX):
             part = arguments[start : start + STEP_ARGUMENTS_MAX]
-            self._append(_Step("PACKED", (key,), (command, pack(part)), adds))
+            self._append(_Step(command, (key,), part, adds))
 
     def index(self, key: str, updates: Sequence[IndexUpdate]) -> None:
         """Update distinct members in the group index of a sorted set."""
         for start in range(0, len(updates), UPDATES_MAX):
             part = updates[start : start + UPDATES_MAX]
             adds = any(update != removals_in(update) for update in part)
-            self._append(_Step("GROUPS", (key, *index_keys(key)), (pack(part),), adds, part))
+            self._append(_Step("GROUPS", (key, *index_keys(key)), part, adds))
 
     def details(self, key: str, values: Mapping[bytes, bytes | None]) -> None:
         """Set members' fields in the details of a sorted set; None deletes one."""
         deleted = [member for member, value in values.items() if value is None]
         stored = [part for each in values.items() if each[1] is not None for part in each]
-        self._packed("HDEL", key + DETAILS_SUFFIX, deleted)
+        self._in_parts("HDEL", key + DETAILS_SUFFIX, deleted)
         self.set_details(key, stored)
 
     def set_details(self, key: str, members_and_values: Sequence[object]) -> None:
         """Set fields in the details of a sorted set; members and values alternate."""
-        self._packed("HSET", key + DETAILS_SUFFIX, members_and_values)
+        self._in_parts("HSET", key + DETAILS_SUFFIX, members_and_values)
 
     def unlink_set(self, key: str) -> None:
         """Delete a sorted set with its group index and details."""
@@ -171,14 +202,14 @@ class Change:
         self._append(_Step("HSET", (key,), [*chain.from_iterable(fields.items())], adds=False))
 
     def set_fields(self, key: str, fields: Mapping[bytes, bytes]) -> None:
-        """Set fields of data in a hash; at most STEP_ARGUMENTS_MAX / 2."""
-        self._step("HSET", (key,), *chain.from_iterable(fields.items()))
+        """Set fields of data in a hash."""
+        self._in_parts("HSET", key, [*chain.from_iterable(fields.items())])
 
     def delete_fields(self, key: str, fields: Sequence[bytes]) -> None:
-        """Delete fields of a hash; at most STEP_ARGUMENTS_MAX."""
-        self._step("HDEL", (key,), *fields)
+        """Delete fields of a hash."""
+        self._in_parts("HDEL", key, fields)
 
-    def unlink(self, key: Argument) -> None:
+    def unlink(self, key: Key) -> None:
         """Delete a key; its memory is freed in the background."""
         self._step("UNLINK", (key,))
 
@@ -189,7 +220,7 @@ class Change:
 
     def expire(self, key: str, ttl_ms: int) -> None:
         """Set the time to live of a key, if it exists."""
-        self._step("PEXPIRE", (key,), ttl_ms)
+        self._step("PEXPIRE", (key,), str(ttl_ms))  # a Lua number may get an exponent
 
     def persist(self, key: str) -> None:
         """Remove the expiry of a key."""
@@ -205,16 +236,25 @@ class Change:
 
     async def apply(self, client: RankClient, guards: Mapping[str, Guard]) -> bool:
         """Run all steps if every guard holds, and return whether they ran. Unknown on errors."""
-        arguments: list[Argument] = [len(guards), len(self._sets)]
-        for expected in guards.values():
-            arguments += expected
+        absent = (client.keys.absent,)
         if any(step.adds for step in self._steps):
-            arguments += ("SET", 1, 2, "", "XX")
+            first = _Step("SET", absent, ("", "XX"), adds=True)
         else:
-            arguments += ("UNLINK", 1, 0)
-        for step in self._steps:
-            arguments += (step.command, len(step.keys), len(step.arguments), *step.arguments)
+            first = _Step("UNLINK", absent, (), adds=False)
         sets = [key for name in self._sets for key in (name, name + META_SUFFIX)]
-        keys = [*guards, *sets, client.keys.absent, *self._keys]
-        done = await APPLY.call(client, keys, arguments)
+        keys = [*guards, *sets, *dict.fromkeys((*absent, *self._keys))]
+        indexes = {key: index for index, key in enumerate(keys, 1)}
+        steps = [
+            (step.command, [indexes[key] for key in step.keys], step.arguments)
+            for step in (first, *self._steps)
+        ]
+        expected = chain.from_iterable(guards.values())
+        done = await APPLY.call(client, keys, (len(guards), len(sets) // 2, *expected, pack(steps)))
         return bool(done == 1)
+
+
+def _window_in(key: Key) -> bytes:
+    """The same value for all keys of one window; any other key stands for itself."""
+    name = key.encode() if isinstance(key, str) else key
+    match = _WINDOW.match(name)
+    return match[0] if match else name

@@ -141,7 +141,8 @@ def redis_names(text: str) -> Problems:
     watermark = keys.Watermark(
         claim, 1, 1, {}, {}, 1, has_profiles=True, is_stale=True, is_rebuilding=True
     )
-    names = keys.Keys()
+    names, greedy = keys.Keys(), keys.Keys()
+    greedy.has_greedy_tags = True
     for heading, real in (
         (
             "Keys",
@@ -153,6 +154,7 @@ def redis_names(text: str) -> Problems:
                 names.board("BOARD", "WINDOW") + keys.DETAILS_SUFFIX,
                 names.filling("BOARD", "WINDOW", "NONCE"),
                 names.counter(b"NAME").decode(),
+                greedy.counter(b"}").decode().replace(b"}".hex(), "HEX"),
                 names.watermark,
                 names.progress,
                 names.window_index("BOARD").decode(),

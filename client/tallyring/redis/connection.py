@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import ssl
+from collections.abc import Mapping, Sequence
 from functools import cache
 from hashlib import sha1
 from time import monotonic
@@ -42,7 +43,8 @@ class Connection:
     def __init__(self, url: str, timeout_s: float) -> None:
         self._url = parsed = RedisUrl.parse(url)
         self._tls_versions = parsed.tls_versions()
-        self._redis, *self._sentinels = _clients(parsed, timeout_s)
+        self._names: dict[str, str] = {}
+        self._redis, *self._sentinels = _clients(parsed, timeout_s, self._names)
         self._timeout_s = timeout_s
         self._slots = asyncio.Semaphore(min(COMMANDS_MAX, parsed.connections_max or COMMANDS_MAX))
         self._is_closed = False
@@ -96,18 +98,20 @@ class Connection:
             redis = self._redis
             try:
                 return await _evaluate(redis, script, keys, arguments)
-            except _FAILURES:
-                await self._reload_tls()
+            except _FAILURES as cause:
+                await self._reload_tls(cause)
                 if self._redis is redis:
                     raise
             return await _evaluate(self._redis, script, keys, arguments)
 
-    async def _reload_tls(self) -> None:
-        """Replace the clients if TLS files have changed, because redis-py reads them only once."""
-        versions = self._url.tls_versions()
-        if versions and versions != self._tls_versions and not self._is_closed:
-            self._tls_versions, replaced = versions, (self._redis, *self._sentinels)
-            self._redis, *self._sentinels = _clients(self._url, self._timeout_s)
+    async def _reload_tls(self, cause: BaseException) -> None:
+        """Replace the clients if TLS files or names have changed; redis-py reads them only once."""
+        names = await self._url.certified_names() if _is_unverified(cause) else self._names
+        versions = self._url.tls_versions() or self._tls_versions
+        if (versions, names) != (self._tls_versions, self._names) and not self._is_closed:
+            self._tls_versions, self._names = versions, names
+            replaced = self._redis, *self._sentinels
+            self._redis, *self._sentinels = _clients(self._url, self._timeout_s, names)
             for client in replaced:
                 await client.aclose()
 
@@ -125,6 +129,13 @@ async def _evaluate(redis: Any, script: str, keys: Sequence[str], arguments: Seq
         return await redis.eval(script, len(keys), *keys, *arguments)
 
 
+def _is_unverified(cause: BaseException | None) -> bool:
+    """Whether an error stems from a server's certificate."""
+    while cause is not None and not isinstance(cause, ssl.SSLCertVerificationError):
+        cause = cause.__cause__ or cause.__context__
+    return cause is not None
+
+
 def _store_down(cause: Exception) -> Refused:
     detail = f"cannot read from Redis: {type(cause).__name__} {cause}".strip()
     hint = next((hint for text, hint in _HINTS.items() if text in detail), "")
@@ -136,8 +147,11 @@ def _digest(script: str) -> str:
     return sha1(script.encode(), usedforsecurity=False).hexdigest()
 
 
-def _clients(url: RedisUrl, timeout_s: float) -> list[Any]:
-    """Create the client for data, followed by those for Sentinels."""
+def _clients(url: RedisUrl, timeout_s: float, names: Mapping[str, str]) -> list[Any]:
+    """Create the client for data, followed by those for Sentinels.
+
+    names: see `RedisUrl.certified_names`.
+    """
     common: dict[str, Any] = {
         "protocol": 2,
         "decode_responses": True,
@@ -152,6 +166,7 @@ def _clients(url: RedisUrl, timeout_s: float) -> list[Any]:
     if options.pop("connection_class", None):
         options["ssl"] = True
     if url.kind == "cluster":
+        options["address_remap"] = lambda node: (names.get(node[0], node[0]), node[1])
         return [_cluster(url.addresses, options)]
     sentinel_options = common | {name: options[name] for name in options if name.startswith("ssl")}
     sentinel_options |= url.sentinel_login

@@ -30,6 +30,7 @@ class BoardIndex(NamedTuple):
     group_bands: dict[str, list[dict[str, Any]]] | None
     leagues: dict[str, dict[str, Any]] | None
     members: str | None
+    greedy_tags: bool | None
 
     def resolve(self, name: str, now_ms: int) -> str:
         """Convert a window name to the current ID. Any other text is assumed to be an ID."""

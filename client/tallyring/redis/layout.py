@@ -60,8 +60,10 @@ def group_keys(shard: int, board: str, window: str) -> tuple[str, str]:
     return f"{key}:groups", f"{key}:members"
 
 
-def counter_key(shard: int, name: str) -> str:
+def counter_key(shard: int, name: str, *, greedy_tags: bool) -> str:
     """The string with a counter's value."""
+    if greedy_tags and "}" in name:
+        return f"ct:{{{TAGS[shard]}}}hex:{name.encode().hex()}"
     return f"ct:{{{TAGS[shard]}}}:{name}"
 
 

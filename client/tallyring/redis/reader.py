@@ -180,7 +180,7 @@ class AsyncReader:
             keys = (
                 watermark_key(shard),
                 *window_keys(shard, COUNTERS, "all"),
-                counter_key(shard, name),
+                counter_key(shard, name, greedy_tags=bool(index.greedy_tags)),
             )
             watermark, value = await self._connection.run(_COUNTER_SCRIPT, keys, name)
             index.topology.check(watermark)

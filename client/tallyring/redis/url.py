@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import SplitResult, urlsplit
@@ -81,6 +83,23 @@ class RedisUrl(NamedTuple):
         except OSError:
             return []
         return [(stat.st_ino, stat.st_size, stat.st_ctime_ns) for stat in stats]
+
+    async def certified_names(self) -> dict[str, str]:
+        """The hosts of a cluster with TLS, by their IP addresses.
+
+        A cluster may announce IP addresses, but certify only its host name, as on Azure. redis-py
+        verifies the name that it connects to, so a host is omitted if it could be another machine.
+        """
+        if self.kind != "cluster" or not self.options.get("ssl_check_hostname"):
+            return {}
+        names: dict[str, str] = {}
+        for host, port in self.addresses:
+            with suppress(OSError, UnicodeError):
+                records = await asyncio.get_running_loop().getaddrinfo(host, port)
+                families = {str(address[0]): family for family, *_, address in records}
+                if len(families) == len({*families.values()}):  # one address per IP version
+                    names |= {ip: host for ip in families if ip != host}
+        return names
 
 
 def _normalize_tls(options: dict[str, Any]) -> None:

@@ -19,7 +19,7 @@ from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError
 from cluster.tables.records import Records
 
-_OWN_KEY = re.compile(rb"(lb|ct|tr):\{s\d+\}:")
+_OWN_KEY = re.compile(rb"(lb|ct|tr):\{s[\d.]+\}")
 _NUMBER = re.compile(rb"-?\d{1,40}(\.\d+)?")
 
 

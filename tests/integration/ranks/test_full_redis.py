@@ -211,7 +211,10 @@ OTHER_STEPS = {
 
 async def test_the_limit_holds_whatever_the_order_of_steps(agent):
     methods = {name for name, value in vars(Change).items() if callable(value) and name[0] != "_"}
-    assert methods - {"apply", "copy", "without_additions"} == {*ADDING_STEPS, *OTHER_STEPS}
+    assert methods - {"apply", "copy", "split", "without_additions"} == {
+        *ADDING_STEPS,
+        *OTHER_STEPS,
+    }
     await agent.redis.config_set("maxmemory", 1)
     for name, arguments in ADDING_STEPS.items():
         change = Change()
