@@ -42,14 +42,15 @@ signal.signal(signal.SIGALRM, let_an_hour_pass)
 sys.exit(main())
 """
 WORKERS = (
-    "agent.archive.upload, agent.backups.piece_upload, agent.backups.upload, agent.finals.worker,"
-    " agent.store.flush, agent.store.rewrite"
+    "agent.archive.upload, agent.backups.folder_watch, agent.backups.piece_upload,"
+    " agent.backups.upload, agent.finals.worker, agent.store.flush, agent.store.rewrite"
 )
 
 
 @pytest.mark.timeout(300)
 async def test_frozen_workers_raise_an_alarm_and_their_work_is_retried(session, tmp_path):
     store, final = tmp_path / "store", f"/v1/boards/cup/windows/day:{MONDAY}/final"
+    store.mkdir()
     with Agent(tmp_path, "eu", noon(MONDAY), ROOT) as agent:
         agent.config.write_text(
             f'{agent.config.read_text()}[archive]\nenabled = true\nevery = "5s"\n'
