@@ -124,6 +124,24 @@ def certified_rows(ring, board, day, version):
     return first["entries"]
 
 
+def test_released_agent_accepts_the_deletion_of_a_guests_profile(previous, tmp_path):
+    def profile_names(agent):
+        return {each["member"]: each["name"] for each in agent.api.get("/v1/profiles")["profiles"]}
+
+    with released_ring(tmp_path, previous, shards=1) as ring:
+        eu, us = ring
+        upgrade(eu, MONDAY)
+        eu.api.send("PUT", "/v1/profiles/guest", {"name": "Ann"})
+        eu.api.send("POST", "/v1/members/guest/merge", {"into": "user"})
+        wait_for(partial(profile_names, us), {"user": "Ann"})
+        us.api.send("PUT", "/v1/profiles/guest", {"name": "A retry"})
+        us.api.send("PUT", "/v1/profiles/user", {"name": "Anna"})
+        for agent in ring:
+            wait_for(partial(profile_names, agent), {"user": "Anna"})
+            (alarm,) = agent.api.get("/v1/ring")["alarms"]
+            assert "Redis clock" in alarm  # because the ring's clock is manual
+
+
 def test_mixed_ring_certifies_and_revises(previous, tmp_path):
     with released_ring(tmp_path, previous, shards=2) as ring:
         eu, us = ring
