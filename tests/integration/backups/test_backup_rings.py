@@ -198,7 +198,7 @@ async def test_a_stalled_or_rejecting_store_raises_the_alarm_and_writes_continue
         stack.enter_context(
             s3_environment(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
         )
-        backup = {"to": "s3://bucket", "every": "1s"}
+        backup = {"to": "s3://bucket", "every": "1s", "restore": ""}
         ring, session = await stack.enter_async_context(running("eu", backup=backup))
         agent = ring["eu"]
         await stalled.wait()
@@ -221,7 +221,7 @@ async def test_the_backup_process_does_not_outlive_a_killed_agent():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.setblocking(False)
         with s3_environment(f"http://127.0.0.1:{silent.getsockname()[1]}"):
-            async with running("eu", backup={"to": "s3://bucket"}) as (ring, _):
+            async with running("eu", backup={"to": "s3://bucket", "restore": ""}) as (ring, _):
                 connection, _ = await asyncio.get_running_loop().sock_accept(silent)
                 with connection:
                     children = psutil.Process(ring["eu"].process.pid).children()
