@@ -43,6 +43,9 @@ def run(request):
 
 
 UNCLOSED = """
+from tallyring._batching import batched_ranks
+batched_ranks.HOLD_S = 60  # so that the ranks merge even if the process is slow to start them
+
 async def play(game):
     await asyncio.gather(*(game.rank("b", number) for number in range(9)))
     async for page in game.live("b"):

@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -40,10 +41,11 @@ def test_the_listen_backlog_is_1024(tmp_path):
     assert int(row.split()[2]) == min(1_024, system_max)
 
 
-def test_a_misspelled_variable_is_logged_once_and_the_agent_starts(tmp_path, monkeypatch):
-    monkeypatch.setenv("TALLYRING_API_PLAYER_READ_PER_S", "5")
+def test_a_misspelled_variable_prevents_the_start(tmp_path, monkeypatch):
     with Agent(tmp_path, "eu", NOW, shards=2) as agent:
-        agent.start()
-        agent.write("counters", {"member": "visits", "add": 7})
-    log = agent.config.with_suffix(".log").read_text()
-    assert log.count("mean TALLYRING_API_PLAYER_READS_PER_S?") == 1
+        monkeypatch.setenv("TALLYRING_API_PLAYER_READ_PER_S", "5")
+        line = [sys.executable, "-m", "agent", "--config", agent.config]
+        result = subprocess.run(line, capture_output=True, text=True, timeout=30, check=False)
+    assert result.returncode == 2
+    assert result.stderr.count("mean TALLYRING_API_PLAYER_READS_PER_S?") == 1
+    assert not (tmp_path / "eu").exists()
