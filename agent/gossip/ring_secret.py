@@ -41,6 +41,19 @@ def shard_token(secret: bytes, region: str, ring: str) -> str:
     return hmac.new(secret, audience, hashlib.sha256).hexdigest()
 
 
+def secret_lines(content: bytes) -> list[bytes]:
+    """The stripped lines of a secret file: UTF-8 if it is text, and otherwise its raw bytes.
+
+    Keys are derived from these bytes, so the result for a given file must never change. That is
+    why UTF-32 is accepted here, unlike in other files.
+    """
+    is_utf32 = content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE))
+    with suppress(TextFileError, UnicodeDecodeError):
+        encoded = content.decode("utf-32").encode("utf-8-sig") if is_utf32 else content
+        content = decode_text(encoded, "the secret").encode()
+    return [line.removeprefix(codecs.BOM_UTF8).strip() for line in content.splitlines()]
+
+
 def read_secrets(path: Path) -> tuple[bytes, ...]:
     """Read the ring's secrets; empty lines and those that begin with `# ` are skipped.
 
@@ -59,9 +72,7 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
             hint="create it with 'umask 077; openssl rand -hex 32 > ring.secret' and copy it to"
             " every agent",
         ) from error
-    with suppress(TextFileError):  # a secret may be raw bytes
-        content = decode_text(content, str(path)).encode()
-    stripped = (line.removeprefix(codecs.BOM_UTF8).strip() for line in content.splitlines())
+    stripped = secret_lines(content)
     lines = {
         number: line
         for number, line in enumerate(stripped, 1)

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-import codecs
+import io
 import tomllib
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
+
+import webencodings
 
 FILE_BYTES_MAX = 16 * 2**20
 
@@ -14,25 +18,44 @@ class TextFileError(ValueError):
     """A file is unreadable or is not text. The message never includes its content."""
 
 
-def encoding_of(head: bytes) -> str:
-    """Return the codec for text that starts with `head` (four bytes suffice); it drops the BOM."""
-    if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    return "utf-8-sig"
+class _Utf8Stream(io.RawIOBase):
+    """Presents decoded chunks as a file, so that `io` can split them into bounded lines."""
+
+    def __init__(self, chunks: Iterator[str]) -> None:
+        self._chunks = chunks
+        self._pending = b""
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        pending = self._pending or next(self._chunks, "").encode(errors="surrogatepass")
+        size = min(len(buffer), len(pending))
+        buffer[:size] = pending[:size]
+        self._pending = pending[size:]
+        return size
+
+
+def open_text(
+    file: io.BufferedIOBase, errors: str = "strict", newline: str | None = None
+) -> io.TextIOWrapper:
+    """Stream a file's text without its BOM. `errors` and `newline` are as for `open`."""
+    blocks = iter(partial(file.read, io.DEFAULT_BUFFER_SIZE), b"")
+    chunks, _ = webencodings.iter_decode(blocks, webencodings.UTF8, errors)
+    stream = io.BufferedReader(_Utf8Stream(chunks))
+    return io.TextIOWrapper(stream, "utf-8", "surrogatepass", newline)
 
 
 def decode_text(content: bytes, source: str) -> str:
     """Return `content` without a BOM and with LF line endings; errors name `source`."""
     try:
-        text = content.decode(encoding_of(content))
+        text: str = webencodings.decode(content, webencodings.UTF8, "strict")[0]
     except UnicodeDecodeError as error:
         line = error.object.count(b"\n", 0, error.start) + 1
         raise TextFileError(
             f"{source} is not valid {error.encoding.upper()} (line {line}); save it as UTF-8"
         ) from None
-    if "\0" in text:  # binary data, or UTF-16 without a BOM
+    if "\0" in text:  # binary data, UTF-32, or UTF-16 without a BOM
         raise TextFileError(f"{source} contains NUL bytes; save it as UTF-8 text")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 

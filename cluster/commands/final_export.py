@@ -11,7 +11,6 @@ from codecs import BOM_UTF8
 from collections.abc import Generator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
-from io import TextIOWrapper
 from pathlib import Path
 from types import MappingProxyType
 
@@ -32,7 +31,7 @@ from agent.finals.export_lines import (
     value_of,
 )
 from agent.finals.signing import is_signed
-from agent.host.text_files import encoding_of
+from agent.host.text_files import open_text
 from cluster.commands.final_order import MergedOrder
 from cluster.commands.final_places import Places
 
@@ -121,13 +120,13 @@ def verify(path: Path) -> Verified:
 
 def _lines(path: Path) -> Generator[bytes, None, None]:
     """Yield the non-blank lines as they were signed: UTF-8 with LF and no BOM."""
-    with path.open("rb") as file, TextIOWrapper(file, encoding_of(file.peek(4))) as text:
-        try:
+    try:
+        with path.open("rb") as file, open_text(file) as text:
             while line := text.readline(LINE_BYTES_MAX):
                 if line.strip(" \t\n"):
                     yield line.encode()
-        except UnicodeDecodeError as error:
-            raise ExportError(f"file is not valid {error.encoding.upper()} text") from None
+    except UnicodeDecodeError as error:
+        raise ExportError(f"file is not valid {error.encoding.upper()} text") from None
 
 
 class Hashes:

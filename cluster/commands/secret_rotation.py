@@ -12,8 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from agent.errors import ConfigError
-from agent.gossip.ring_secret import name_of_secret, read_secrets
-from agent.host.text_files import encoding_of
+from agent.gossip.ring_secret import name_of_secret, read_secrets, secret_lines
 from cluster.commands.api import Api
 from cluster.commands.credential_files import replace_file
 from cluster.commands.terminal import CommandError, safe
@@ -187,7 +186,7 @@ def _read(path: Path) -> SecretFile:
         content = path.read_bytes()
     except ConfigError as error:
         raise CommandError(f"{error.detail}", error.hint) from None
-    lines = content.decode(encoding_of(content), "replace").encode().splitlines()
+    lines = secret_lines(content)
     marks = [line for line in lines if line.startswith(MARK)]
     held = SecretFile(secrets, None)
     if len(secrets) == 1 or not marks:

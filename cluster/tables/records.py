@@ -12,16 +12,14 @@ import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
-from io import TextIOWrapper
-from itertools import chain, product
+from itertools import chain, pairwise, product
 from pathlib import Path
 from shutil import copyfileobj
 from tempfile import TemporaryDirectory
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from agent.host.text_files import encoding_of
-from cluster.tables.aligned import BAR, Frame, announced_rows, find_frames
+from agent.host.text_files import open_text
 from cluster.tables.errors import InputError, LayoutError, MissingColumnError, Options
 from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
@@ -48,6 +46,9 @@ _JSON_ARRAY = re.compile(
     rf'($|\[\s*([{{\]]|\[\s*["\d]|{_STRING}\s*(,|$)|\d+\s*(,|\]\s*$)|$))'
 )
 _PADDING = re.compile(r"^ +|(?<! ) +(?=[\r\n]*\Z)")
+_RULE = re.compile(r"[-+|:\s\u2500-\u257f]*+")
+_DASHES = re.compile("[-─═]{3}")
+_FOOTER = re.compile(r"\(\d+ \w+\)|\d+ rows? in set.*")
 _WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 _EXPORT_HEADERS = (
@@ -221,7 +222,7 @@ class Records:
             self._has_bom = magic.startswith(codecs.BOM_UTF8)
             if magic.startswith(_WORKBOOK_MAGIC):
                 raise InputError(f"{self.name}: is a workbook or archive; save it as CSV (UTF-8)")
-            with TextIOWrapper(stream, encoding_of(magic), "surrogateescape", newline="") as text:
+            with open_text(stream, "surrogateescape", newline="") as text:
                 number = 1
                 for piece in iter(partial(text.readline, _PIECE_CHARS_MAX), ""):
                     if invalid := _NOT_TEXT.search(piece):
@@ -272,13 +273,8 @@ class Records:
 
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
         """Return the header, and the rows that are neither empty nor repeat it."""
-        if frame := self._find_frame(head):
-            self.delimiter = BAR
-            cells_by_line = frame.rows(chain(head[frame.line_index + 1 :], rest))
-            # The text of a line only serves to check its quotes, which these tables do not use.
-            header = frame.line_index + 1, [""], frame.names
-            rows: Iterator[_Row] = ((line, ["\n"], cells) for line, cells in cells_by_line)
-        elif (names := self._given_names() or self._bare_names(head)) is None:
+        _reject_printed_table(head)
+        if (names := self._given_names() or self._bare_names(head)) is None:
             skipped, self.delimiter = self._find_header(head)
             rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
             header = next(rows)
@@ -293,18 +289,13 @@ class Records:
     def _filled_rows(self, rows: Iterable[_Row], header: list[str]) -> Iterator[_Row]:
         for row in rows:
             cells = row[2]
-            is_footer = len(cells) == 1 and announced_rows(cells[0]) is not None  # of `psql -A`
+            is_footer = len(cells) == 1 and _FOOTER.fullmatch(cells[0].rstrip())  # of `psql -A`
             if is_footer and (len(header) > 1 or cells[0].endswith((" row)", " rows)"))):
                 continue
             if cells[len(header) :] == [_GRAND_TOTAL]:
                 cells.pop()
             if "".join(cells).strip() and cells != header:
                 yield row
-
-    def _find_frame(self, head: list[str]) -> Frame | None:
-        if self._layout.header is not None:
-            return None
-        return next((each for each in find_frames(head) if not self._missing(each.names)), None)
 
     def _given_names(self) -> list[str] | None:
         if self._layout.header is None:
@@ -392,7 +383,9 @@ class Records:
         """Reject a row that lacks a required cell, or has a value beyond the named columns."""
         line, _, cells = row
         width, named = len(cells), columns.named
-        if not columns.required_end <= width <= COLUMNS_MAX or "".join(cells[named:]).strip():
+        if width > COLUMNS_MAX:
+            raise self._error(line, f"{width:,} columns exceed the limit of {COLUMNS_MAX:,}")
+        if width < columns.required_end or "".join(cells[named:]).strip():
             raise self._error(line, self._mismatch(named, width))
         if self._layout.uneven_rows:
             return
@@ -479,8 +472,6 @@ class Records:
                 candidates.append((len(missing), -len(cells), index, delimiter))
         *_, index, delimiter = min(candidates)
         cells = [cell.strip() for cell in self._cells(head[index:], delimiter) if cell]
-        if frame := next(find_frames(head), None):
-            index, cells = frame.line_index, frame.names
         raise LayoutError(no_header(self._missing([]), cells), index + 1, cells)
 
     def _cells(self, lines: list[str], delimiter: str) -> list[str]:
@@ -519,6 +510,22 @@ def _head(lines: Iterator[str]) -> list[str]:
         if len(head) == HEADER_LINES_MAX or size >= ROW_CHARS_MAX:
             break
     return head
+
+
+def _reject_printed_table(head: list[str]) -> None:
+    """Reject the tables of database shells and Markdown, which have a rule below the header.
+
+    Their cells are padded and never quoted, so a value's own spaces, bars and line breaks cannot
+    be told from the layout. A rule below a title has no junctions, and the title is not indented.
+    """
+    for number, (line, below) in enumerate(pairwise(head), 1):
+        if not line.strip() or _RULE.fullmatch(line) or not _RULE.fullmatch(below):
+            continue
+        has_columns = re.search("[|│]", line) and re.search("[|+┼╪]", below)
+        is_one_column = line.startswith(" ") and not _SEPARATOR.search(line)
+        if _DASHES.search(below) and (has_columns or is_one_column):
+            remedy = "save it as CSV, such as with psql --csv or mysql --batch"
+            raise LayoutError(f"is a table that was printed for display; {remedy}", number)
 
 
 def _may_be_spaced(lines: list[str]) -> bool:

@@ -586,3 +586,9 @@ def test_rows_without_names_need_a_header(tmp_path, text, header):
 def test_cells_that_may_be_in_the_wrong_column_are_rejected(tmp_path, text):
     with pytest.raises(InputError, match="in:2: "):
         read_members(tmp_path, text)
+
+
+def test_too_many_columns_name_the_limit(tmp_path):
+    header = ",".join(["member", "score", *(f"c{n}" for n in range(17_000))])
+    with pytest.raises(InputError, match="limit of 16,384"):
+        read_members(tmp_path, f"{header}\nann,1{',2' * 17_000}\n")

@@ -15,7 +15,7 @@ from agent.tls import Tls
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize(
     ("bom", "encoding"),
-    [("", "utf-8"), *(("\ufeff", f"utf-{form}") for form in ("8", "16-le", "16-be", "32-le"))],
+    [("", "utf-8"), *(("\ufeff", f"utf-{form}") for form in ("8", "16-le", "16-be"))],
 )
 def test_encoding_and_line_endings_do_not_change_the_text(tmp_path, bom, encoding, newline):
     path = tmp_path / "saved"
@@ -35,6 +35,14 @@ def test_errors_name_the_file_and_cause_but_not_the_content(tmp_path, content, c
         read_text(path)
     assert str(path) in str(raised.value)
     assert "hunter2" not in str(raised.value)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+def test_secret_has_the_same_bytes_in_every_encoding(tmp_path, encoding):
+    path = tmp_path / "secret"
+    path.write_bytes(f"\ufeff{'5e' * 32}\r\n".encode(encoding))
+    path.chmod(0o600)
+    assert [*read_secrets(path)] == [b"5e" * 32]
 
 
 @pytest.mark.parametrize(

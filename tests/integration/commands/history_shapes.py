@@ -242,10 +242,9 @@ def pivot_table(history):
 
 
 @shape
-def psql(history):
+def psql_unaligned(history):
     rows = history.rows()
-    lines = [" day        |    page     | views ", "------------+-------------+-------"]
-    lines += [f" {day} | {member:<11} | {count:>5}" for day, member, count in rows]
+    lines = ["day|page|views", *(f"{day}|{member}|{count}" for day, member, count in rows)]
     options = ["--at-column", "day", "--member-column", "page", "--score-column", "views"]
     return Saved(["\n".join([*lines, f"({len(rows)} rows)", "", ""])], options)
 

@@ -431,18 +431,15 @@ MARKDOWN = """\
 """
 
 
-@pytest.mark.parametrize(
-    "text", [PSQL, PSQL_UNALIGNED, MYSQL, MARKDOWN], ids=["psql", "psql -A", "mysql", "Markdown"]
-)
-async def test_printed_tables(board, text):
+async def test_unaligned_psql_output(board):
     await board.define()
-    assert (await board.load(text))["warnings"] == []
+    assert (await board.load(PSQL_UNALIGNED))["warnings"] == []
     assert await board.scores() == {'"ann"': 5, "林": 3}
 
 
-async def test_a_printed_value_of_several_lines_is_rejected(board):
+@pytest.mark.parametrize("text", [PSQL, MYSQL, MARKDOWN], ids=["psql", "mysql", "Markdown"])
+async def test_printed_tables_are_rejected(board, text):
     await board.define()
-    text = " member | score \n--------+-------\n ann   +|     5\n lee    | \n(1 row)\n"
     assert "psql --csv" in (await board.refusal(text, ""))["errors"][0]
 
 
