@@ -50,9 +50,12 @@ _keys_option = click.option(
     help="Whether the keys of a JSON object are members, or the fields of one row. Default:"
     " inferred, with a warning if in doubt.",
 )
+_sheet_option = click.option(
+    "--sheet", metavar="NAME", help="Sheet of an .xlsx workbook. Default: the only one with cells."
+)
 
 
 def reader_options(command: Command) -> Command:
     """Add the options that every importer passes to `Conventions`."""
-    command = _keys_option(_header_option(command))
+    command = _keys_option(_header_option(_sheet_option(command)))
     return _quotes_option(_apostrophes_option(_uneven_rows_option(_json_key_option(command))))

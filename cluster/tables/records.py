@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
-from itertools import chain, pairwise, product
+from itertools import chain, islice, pairwise, product
 from pathlib import Path
 from shutil import copyfileobj
 from tempfile import TemporaryDirectory
@@ -20,6 +20,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from agent.host.text_files import open_text
+from cluster.tables import workbook
 from cluster.tables.errors import InputError, LayoutError, MissingColumnError, Options
 from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
@@ -49,7 +50,7 @@ _PADDING = re.compile(r"^ +|(?<! ) +(?=[\r\n]*\Z)")
 _RULE = re.compile(r"[-+|:\s\u2500-\u257f]*+")
 _DASHES = re.compile("[-─═]{3}")
 _FOOTER = re.compile(r"\(\d+ \w+\)|\d+ rows? in set.*")
-_WORKBOOK_MAGIC = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
+_XLS_MAGIC = b"\xd0\xcf\x11\xe0"  # also that of an encrypted .xlsx
 _NOT_TEXT = re.compile("[\0\udc80-\udcff]")
 _EXPORT_HEADERS = (
     {"rank", "member", "reached_at"},
@@ -72,6 +73,7 @@ class Layout(NamedTuple):
     header: the comma-separated column names of CSV lines or JSON arrays that have no header.
     keys: whether the keys of a JSON object are `members`, or the `fields` of one row.
     spaces: `keep` preserves the spaces around each line if `header` names a single column.
+    sheet: the name of a workbook's sheet.
     """
 
     quotes: str | None = None
@@ -80,6 +82,7 @@ class Layout(NamedTuple):
     header: str | None = None
     keys: str | None = None
     spaces: str | None = None
+    sheet: str | None = None
 
 
 class Record(NamedTuple):
@@ -135,12 +138,12 @@ def rereadable(path: Path) -> Iterator[tuple[Path, str]]:
 
 
 class Records:
-    """The rows of a CSV or JSON file. Other columns than `fields` are ignored.
+    """The rows of a CSV, JSON or workbook file. Other columns than `fields` are ignored.
 
-    Reading sets `delimiter` (None for JSON), `headers` (each field's name in the file),
-    `selected` (the fields that it has), `unread` (the first line of every other column),
-    `is_export` (the header is that of Tallyring's exports), `lists` (see `JsonRows`),
-    `warnings` and `bytes_read`.
+    Reading sets `delimiter` (only for CSV), `is_workbook`, `headers` (each field's name in the
+    file), `selected` (the fields that it has), `unread` (the first line of every other column),
+    `is_export` (the header is that of Tallyring's exports), `lists` (see `JsonRows`)
+    and `bytes_read`.
     """
 
     def __init__(self, path: Path, fields: Mapping[str, Field], layout: Layout, name: str) -> None:
@@ -152,6 +155,7 @@ class Records:
         self.selected: set[str] = set()
         self.unread: dict[str, int] = {}
         self.is_export = False
+        self.is_workbook = False
         self.lists: dict[Origin, Pages] = {}
         self.warnings: dict[str, str] = {}
         self.bytes_read = 0
@@ -166,6 +170,11 @@ class Records:
         csv.field_size_limit(max(csv.field_size_limit(), _PIECE_CHARS_MAX))
         pieces = self._pieces()
         try:
+            with self.path.open("rb") as file:
+                self.is_workbook = file.read(len(workbook.MAGIC)) == workbook.MAGIC
+            if self.is_workbook:
+                yield from self._workbook_records()
+                return
             head = _head(pieces)
             start = "".join(head).lstrip()
             has_json_suffix = _JSON_SUFFIXES & set(map(str.lower, self.path.suffixes))
@@ -183,6 +192,11 @@ class Records:
             raise InputError(f"{place}: {error}") from None
         finally:
             pieces.close()
+
+    @property
+    def has_cells(self) -> bool:
+        """Whether nulls and documents are written as text, unlike in JSON."""
+        return self.is_workbook or self.delimiter is not None
 
     def reopened(self) -> Records:
         """An independent reader of the same rows."""
@@ -220,8 +234,8 @@ class Records:
             stream = gzip.GzipFile(fileobj=file) if file.peek(2)[:2] == b"\x1f\x8b" else file
             magic = stream.peek(4)
             self._has_bom = magic.startswith(codecs.BOM_UTF8)
-            if magic.startswith(_WORKBOOK_MAGIC):
-                raise InputError(f"{self.name}: is a workbook or archive; save it as CSV (UTF-8)")
+            if magic.startswith((_XLS_MAGIC, workbook.MAGIC)):
+                raise LayoutError("is an old, encrypted or gzipped workbook; save it as .xlsx")
             with open_text(stream, "surrogateescape", newline="") as text:
                 number = 1
                 for piece in iter(partial(text.readline, _PIECE_CHARS_MAX), ""):
@@ -270,6 +284,37 @@ class Records:
                 f"{self.name}: has only part of a list, because {gap}; append the remaining pages"
                 " to the file, and repeat the command"
             )
+
+    def _workbook_records(self) -> Iterator[Record]:
+        with closing(workbook.sheet_rows(self.path, self._layout.sheet)) as rows:
+            line, header = 1, self._given_names()
+            if header is None:
+                line, header = self._workbook_header(rows)
+            indexes = self._select(header, line)
+            columns = _Columns(header, [(i, self.fields[name]) for name, i in indexes.items()])
+            for line, cells in rows:
+                if any(cell != "" for cell in cells[columns.named :]):
+                    raise self._error(line, "a value is in a column without a name")
+                cells.extend([""] * (len(header) - len(cells)))
+                for index in range(len(header)) if self.keeps_others else columns.values:
+                    if isinstance(cell := cells[index], workbook.Unusable):
+                        raise self._error(line, f"{header[index]}: {cell.cause}")
+                    if cell in columns.nulls.get(index, ()):
+                        cells[index] = ""
+                if [*map(str, cells)] != header:
+                    yield self._record(line, header, cells, indexes)
+
+    def _workbook_header(self, rows: Iterator[tuple[int, list[Any]]]) -> tuple[int, list[str]]:
+        """Consume the rows up to the first that has all required columns."""
+        candidates = []
+        for line, cells in islice(rows, HEADER_LINES_MAX):
+            header = [*map(str, cells)]
+            if not (missing := self._missing(header)):
+                return line, header
+            names = [*filter(None, header)]
+            candidates.append((len(missing), -len(names), line, names))
+        *_, line, names = min(candidates, default=(0, 0, 1, list[str]()))
+        raise LayoutError(no_header(self._missing([]), names), line, names)
 
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
         """Return the header, and the rows that are neither empty nor repeat it."""

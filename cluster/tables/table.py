@@ -20,8 +20,9 @@ from cluster.tables.errors import InputError, Options, UndecidedError
 from cluster.tables.fields import Field
 from cluster.tables.numbers import number_readings
 from cluster.tables.records import Layout, Record, Records
-from cluster.tables.text import is_enclosed, unescape
+from cluster.tables.text import is_enclosed, trimmed, unescape
 from cluster.tables.times import COMPACT_HOUR, compact_hour, time_readings, unix_ms
+from cluster.tables.workbook import DIGITS_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +40,7 @@ class Conventions:
     json_key: str | None = None
     header: str | None = None
     keys: str | None = None
+    sheet: str | None = None
 
 
 class Table:
@@ -70,7 +72,7 @@ class Table:
     ) -> InputError:
         """Build the error for one cell."""
         header = record.headers.get(field) or self.records.headers.get(field, field)
-        if not self.records.delimiter and field != "member" and "member" in record.values:
+        if not self.records.has_cells and field != "member" and "member" in record.values:
             cause += f" (in the row of {record.values['member']!r:.60})"  # JSON may be one line
         return InputError(f"{self.records.name}:{record.line}: {header}: {cause}", suggested)
 
@@ -84,11 +86,16 @@ class Table:
         value = self._value(record, field)
         if type(value) not in (str, int):
             raise self.invalid(record, field, "is not text")
-        if not self.records.delimiter:
+        if self.records.is_workbook and isinstance(value, int) and abs(value) >= 10**DIGITS_MAX:
+            cause = "is a number that the spreadsheet may have rounded; enter long IDs as text"
+            raise self.invalid(record, field, cause)
+        if not self.records.has_cells or isinstance(value, int):
             return str(value)
         chosen = self._conventions.apostrophes
         default = "remove" if self.records.is_export else None
         try:
+            if self.records.is_workbook:
+                return trimmed(value, self._conventions.spaces)
             text = unescape(value, self._conventions.spaces, chosen or default)
         except ValueError as error:
             raise self.invalid(record, field, error) from None
@@ -171,7 +178,8 @@ class Table:
         """Read an optional JSON value."""
         value = record.values.get(field)
         try:
-            return json.loads(value) if value and self.records.delimiter else value
+            is_text = isinstance(value, str) and self.records.has_cells
+            return json.loads(value) if value and is_text else value
         except (ValueError, RecursionError):
             raise self.invalid(record, field, "is not JSON") from None
 

@@ -65,6 +65,11 @@ def unescape(cell: str, spaces: str | None, apostrophes: str | None = "remove") 
             "looks like an ID that a spreadsheet rounded or evaluated; format the column as text,"
             " or prefix the value with an apostrophe if it is correct"
         )
+    return trimmed(cell, spaces)
+
+
+def trimmed(cell: str, spaces: str | None) -> str:
+    """Apply the choice about surrounding spaces, or raise ValueError if one is needed."""
     if spaces is None and cell != cell.strip():
         cause = "has surrounding spaces; pass --spaces trim or --spaces keep"
         raise UndecidedError(cause, {"--spaces": "trim"})

@@ -71,6 +71,7 @@ class FileOptions:
     json_key: str | None
     header: str | None
     keys: str | None
+    sheet: str | None
     sum_rows: bool
     pages: bool
     member: tuple[str, ...]
@@ -150,6 +151,7 @@ class FileOptions:
             self.json_key,
             self.header,
             self.keys,
+            self.sheet,
         )
 
     def fields(self, validator: Validator) -> dict[str, Field]:

@@ -36,7 +36,16 @@ from cluster.tables.table import Conventions, Table
 
 BATCH_ROWS = 2_000
 ERRORS_SHOWN_MAX = 10
-_CONVENTIONS = ("spaces", "quotes", "apostrophes", "uneven_rows", "json_key", "header", "keys")
+_CONVENTIONS = (
+    "spaces",
+    "quotes",
+    "apostrophes",
+    "uneven_rows",
+    "json_key",
+    "header",
+    "keys",
+    "sheet",
+)
 _NO_NAME = ("", "null", *NULLS)
 
 
@@ -56,6 +65,7 @@ class SourceOptions(NamedTuple):
     json_key: str | None
     header: str | None
     keys: str | None
+    sheet: str | None
 
 
 @dataclass(slots=True)
@@ -179,7 +189,7 @@ def _file_row(table: Table, record: Record) -> _Row | None:
     member, cell = table.text(record, "member"), record.values.get("name")
     if cell is None:
         return None
-    if table.records.delimiter and cell.strip() in _NO_NAME:
+    if table.records.has_cells and str(cell).strip() in _NO_NAME:
         if not table.records.is_export or not cell.strip():
             return None
         cause = f"{cell!r} is read as a name because the file has the header of an export"

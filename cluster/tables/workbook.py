@@ -1,0 +1,103 @@
+"""Reads the stored values of an `.xlsx` workbook, not the text that a spreadsheet displays."""
+
+from __future__ import annotations
+
+import shlex
+import warnings
+import zlib
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, closing
+from datetime import date, datetime, time, timedelta
+from pathlib import Path
+from typing import Any, NamedTuple
+from zipfile import BadZipFile
+
+from cluster.tables.errors import LayoutError
+
+MAGIC = b"PK\x03\x04"
+DIGITS_MAX = 15  # a spreadsheet rounds longer numbers
+_CORRUPT = (BadZipFile, zlib.error, LookupError, SyntaxError, TypeError, ValueError)
+
+
+class Unusable(NamedTuple):
+    """A cell without a value. It is an error only in a column that is imported."""
+
+    cause: str
+
+
+def sheet_rows(path: Path, sheet: str | None) -> Generator[tuple[int, list[Any]], None, None]:
+    """Yield the number and values of each non-empty row. Raises LayoutError.
+
+    Dates and durations become text. `sheet` may be None if only one sheet has cells.
+    """
+    warnings.filterwarnings("ignore", module="openpyxl")  # about styles that it would not save
+    try:
+        with ExitStack() as stack:
+            book = _open(path, stack, data_only=False)
+            title = _select_sheet(book, sheet)
+            # openpyxl returns either formulas or their results. Most sheets need no second pass.
+            results: Iterator[tuple[int, Any]] | None = None
+            for number, row in _rows(book[title]):
+                cells = row
+                if any(cell.data_type == "f" for cell in row):
+                    results = results or _rows(_open(path, stack, data_only=True)[title])
+                    cells = next(each for index, each in results if index == number)
+                values = [*map(_value, row, cells)]
+                if any(value != "" for value in values):
+                    yield number, values
+    except _CORRUPT as error:
+        cause = f"is not a valid .xlsx workbook ({error!s:.100}); save it as .xlsx or CSV"
+        raise LayoutError(cause) from None
+
+
+def _open(path: Path, stack: ExitStack, *, data_only: bool) -> Any:
+    import openpyxl  # noqa: PLC0415 -- slow to import, and most files are not workbooks
+
+    file = stack.enter_context(path.open("rb"))  # given a path, openpyxl checks its suffix
+    book = openpyxl.load_workbook(file, read_only=True, data_only=data_only, keep_links=False)
+    return stack.enter_context(closing(book))
+
+
+def _rows(sheet: Any) -> Iterator[tuple[int, Any]]:
+    sheet.reset_dimensions()  # some programs declare fewer rows than they write
+    return enumerate(sheet.iter_rows(), 1)
+
+
+def _select_sheet(book: Any, chosen: str | None) -> str:
+    titles: list[str] = [
+        sheet.title
+        for sheet in book.worksheets
+        if any(cell.value is not None for _, row in _rows(sheet) for cell in row)
+    ]
+    if not titles:
+        raise LayoutError("the workbook is empty")
+    if chosen in titles or (chosen is None and len(titles) == 1):
+        return chosen or titles[0]
+    cause = "has several sheets" if chosen is None else f"has no rows in a sheet {chosen!r}"
+    options = " or ".join(f"--sheet {shlex.quote(title)}" for title in titles)
+    raise LayoutError(f"{cause}; pass {options}")
+
+
+def _value(source: Any, cell: Any) -> Any:
+    """The value of `cell`, which is the stored result if `source` is a formula."""
+    value = cell.value
+    if cell.data_type == "e":
+        return Unusable(f"has the error {value}")
+    if value is None and source.data_type == "f" and cell.data_type != "str":
+        return Unusable("has a formula without a stored value; save the file in a spreadsheet")
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    if isinstance(value, date | time | timedelta):
+        return _time_text(value, cell.number_format)
+    return "" if value is None else value
+
+
+def _time_text(value: date | time | timedelta, number_format: str) -> str:
+    """A midnight is a date, unless the cell's format has hours."""
+    if isinstance(value, timedelta):
+        minutes, ms = divmod(abs(value) // timedelta(milliseconds=1), 60_000)
+        sign = "-" if value < timedelta() else ""
+        return f"{sign}{minutes // 60}:{minutes % 60:02}:{ms / 1_000:06.3f}"
+    if isinstance(value, datetime) and value.time() == time() and "h" not in number_format.lower():
+        return value.date().isoformat()
+    return value.isoformat()
