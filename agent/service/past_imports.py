@@ -34,6 +34,7 @@ from agent.service.services import Services
 from agent.service.writes import leave_data
 
 MANUAL_CLOCK_WAIT_S, MANUAL_CLOCK_POLL_S = 3.0, 0.05
+REPLACED_MEMBERS_MAX = 64  # planned on one snapshot
 
 
 class MissedWindows(msgspec.Struct):
@@ -92,18 +93,22 @@ class PastRows(NamedTuple):
     def operations(self) -> Iterator[ImportPast]:
         """Split the rows into parts, but never those of one member.
 
-        With `replace`, a member's work also depends on the windows in which it has cells, so each
-        member gets a part of its own.
+        With `replace`, a member's work also depends on the windows in which it has cells, so the
+        number of members in a part is limited too.
         """
         by_member = defaultdict[str, dict[int, Entry]](dict)
         for index, entry in zip(self.indexes, self.entries, strict=True):
             by_member[entry.member][index] = entry
         part: dict[int, Entry] = {}
+        members = 0
         for rows in by_member.values():
-            if part and (self.replace or len(part) + len(rows) > PLAN_ROWS_MAX):
+            is_full = self.replace and members == REPLACED_MEMBERS_MAX
+            if part and (is_full or len(part) + len(rows) > PLAN_ROWS_MAX):
                 yield self.operation(part)
                 part = {}
+                members = 0
             part |= rows
+            members += 1
         yield self.operation(part)
 
     def operation(self, rows: dict[int, Entry]) -> ImportPast:
