@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     "--past",
     is_flag=True,
     help="Export every retained period of a repeating window as dated rows, for 'board import"
-    " --past'. --window names that window, such as week. Default: the board's shortest one.",
+    " --past'. --window names that window, such as week. Default: the board's shortest one, but"
+    " not hour if the next one is kept longer.",
 )
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
 @click.option(

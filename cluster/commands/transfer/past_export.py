@@ -75,7 +75,7 @@ def export_past(
 
 
 def _series(board: str, definition: Definition, name: str | None) -> Series:
-    """The repeating window with a name; by default the shortest."""
+    """The repeating window with a name; by default the shortest, unless hours expire first."""
     names = {spec.name for spec in definition.windows}
     repeating: dict[str, Series] = {}
     for series in all_series(definition.windows):  # a sliding window's buckets come last
@@ -92,6 +92,8 @@ def _series(board: str, definition: Definition, name: str | None) -> Series:
             f"--window: {name!r:.60} is not the name of a repeating window of {board!r}",
             f"with --past, use {' or '.join(choices)}",
         )
+    if choices[0] == "hour" and len(choices) > 1:
+        choices = sorted(choices[:2], key=lambda each: repeating[each].keep_ms or 0, reverse=True)
     return repeating[name or choices[0]]
 
 

@@ -206,6 +206,52 @@ async def test_the_recipe_copies_a_board_to_another_zone(ring, board, tmp_path):
     assert summary["last"] == f"day:{ring.day(0)}"
 
 
+async def test_the_recipe_copies_a_date_that_has_not_begun_in_the_new_zone(ring, board, tmp_path):
+    _, copy, _ = scripts("docs/guides/export.md", "Copy a board")
+    twin, zone = Board(ring.agent, tmp_path), "America/Los_Angeles"
+    await board.define("--rule sum --window all --window day")
+    await twin.define(f"--rule sum --window all --window day,zone={zone}")
+    await ring.add(board.name, "ann", 10)
+    await ring.advance(hours=14)  # 02:00 UTC
+    await ring.add(board.name, "ann", 5)
+    copy = copy.replace("steps-2", twin.name).replace("steps", board.name)
+    await Terminal(tmp_path, ring.agent.url).run(copy + copy)
+    for window in ("all", "day"):
+        await twin.shows(window, ann=15)
+
+
+async def test_a_repeated_merge_moves_a_copied_guest_in_running_windows(ring, board, tmp_path):
+    twin, guest, user = Board(ring.agent, tmp_path), f"guest-{board.name}", f"ann-{board.name}"
+    for each in (board, twin):
+        await each.define("--rule sum --window all --window day --window week")
+    await ring.add(board.name, guest, 100)
+    await ring.advance(days=1)
+    await ring.game.merge_member(guest, into=user)
+    await ring.add(board.name, user, 5)
+    days, totals = tmp_path / "days.csv", tmp_path / "totals.csv"
+    await board.cli.says("board", "export", board.name, "--past", "--output", days)
+    await board.cli.says("board", "export", board.name, "--window", "all", "--output", totals)
+
+    await twin.cli.says("board", "import", twin.name, days, "--past", "--at-column", "scored_at")
+    await ring.game.merge_member(guest, into=user)
+    await twin.cli.says("board", "import", twin.name, totals)
+    for window in ("all", "week"):
+        await twin.shows(window, **{user: 105})
+
+
+@pytest.mark.parametrize(("hour_keep", "window"), [("1d", "day"), ("30d", "hour")])
+async def test_an_export_of_the_past_skips_hours_that_expire_before_days(
+    ring, board, tmp_path, hour_keep, window
+):
+    await board.define(f"--rule sum --window hour,keep={hour_keep} --window day,keep=30d")
+    await ring.add(board.name, "ann", 700)
+    await ring.advance(days=3)
+    await ring.add(board.name, "ann", 1)
+    command = "board", "export", board.name, "--past", "--output", tmp_path / "past.csv"
+    summary = await board.cli.answers(*command)
+    assert (summary["window"], summary["rows"]) == (window, 2)
+
+
 @pytest.mark.parametrize("suffix", ["csv", "jsonl"])
 @pytest.mark.parametrize(
     ("options", "score"),
