@@ -17,7 +17,8 @@ _IMPORT_OPTIONS = {  # those of `board import` that apply to counters
     *("decimal_mark", "date_order", "spaces", "quotes", "apostrophes", "uneven_rows", "json_key"),
     *("header", "keys", "pages", "dry_run", "url", "token", "tls", "as_json"),
     *("skip_member", "count_rows", "columns", "running_totals", "later_wins", "at_column", "yes"),
-    *("redis_key", "redis_pattern", "skip_invalid", "strip_prefix", "prefix", "sheet"),
+    *("redis_key", "redis_pattern", "skip_invalid", "strip_prefix", "prefix"),
+    *("sheet", "incomplete", "backslashes"),
 }
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 
-from cluster.commands.table_options import date_order_option, decimal_mark_option
+from cluster.commands.table_options import date_order_option, decimal_mark_option, reader_options
 
 
 @click.command(
@@ -32,6 +33,7 @@ from cluster.commands.table_options import date_order_option, decimal_mark_optio
 )
 @decimal_mark_option
 @date_order_option
+@reader_options
 @click.option(
     "--seed",
     default=1,
@@ -58,7 +60,7 @@ def demo(
     seed: int,
     folder: Path | None,
     as_json: bool,
-    **conventions: str | None,
+    **conventions: Any,
 ) -> None:
     """Replay real data in three regions through a network partition, then verify the scores.
 

@@ -7,6 +7,7 @@ import json
 import signal
 import sys
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
 
 import aiohttp
@@ -17,7 +18,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from agent.host import event_loop
 from cluster.commands.demo_report import TIMEOUT_HINT, day, document, summary
-from cluster.commands.terminal import CommandError, lag_text, plural, safe, say
+from cluster.commands.terminal import CommandError, lag_text, plural
 from cluster.demo import replay
 from cluster.demo import run as story
 from cluster.demo.departures import EVERY, Departures
@@ -42,7 +43,7 @@ def run_demo(
     *,
     keep: bool,
     as_json: bool,
-    **conventions: str | None,
+    **conventions: Any,
 ) -> None:
     """Run `tallyring demo` with its options, and exit: 0 only if everything was right."""
     console = Console(stderr=as_json)
@@ -66,7 +67,7 @@ def _workload(
     rows: int | None,
     input_file: Path | None,
     boards: Path | None,
-    **conventions: str | None,
+    **conventions: Any,
 ) -> Workload:
     if input_file is None:
         if boards is not None:
@@ -78,8 +79,6 @@ def _workload(
         workload = OwnInput(input_file, boards, **conventions)
     except InputError as error:
         raise CommandError(str(error), "see 'tallyring demo --help' for the file formats") from None
-    for warning in workload.warnings:
-        say(f"warning: {safe(warning)}", err=True)
     return workload
 
 

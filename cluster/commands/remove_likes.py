@@ -23,7 +23,7 @@ LAG_WARNING_MS = 10_000
 @click.argument("actors", nargs=-1)
 @dry_run_option
 @click.option("--file", help="File of actors (CSV, JSON or one per line), or - for standard input.")
-@click.option("--actor-column", default="actor", show_default=True, help="Column of the actors.")
+@click.option("--actor-column", help="Column of the actors. Default: actor.")
 @click.option(
     "--spaces", type=click.Choice(["trim", "keep"]), help="How to treat spaces around a CSV name."
 )
@@ -62,11 +62,11 @@ def mention_likes(api: Api, answer: dict[str, Any]) -> None:
         )
 
 
-def _read_actors(file: str, actor_column: str, **conventions: Any) -> set[str]:
+def _read_actors(file: str, actor_column: str | None, **conventions: Any) -> set[str]:
     from cluster.tables import errors, fields, records, table
 
     column = fields.Field(
-        (actor_column,), option="--actor-column", may_be_bare=actor_column == "actor"
+        (actor_column or "actor",), option="--actor-column", may_be_bare=actor_column is None
     )
     try:
         with records.rereadable(Path(file)) as (path, shown):
@@ -74,8 +74,6 @@ def _read_actors(file: str, actor_column: str, **conventions: Any) -> set[str]:
             actors = {rows.text(record, "actor") for record in rows.records}
     except errors.InputError as error:
         raise CommandError(safe(str(error))) from None
-    for warning in rows.warnings.values():
-        say(f"warning: {safe(warning)}", err=True)
     return actors
 
 

@@ -48,14 +48,26 @@ _keys_option = click.option(
     "--keys",
     type=click.Choice(["members", "fields"]),
     help="Whether the keys of a JSON object are members, or the fields of one row. Default:"
-    " inferred, with a warning if in doubt.",
+    " inferred, but reject doubtful objects.",
 )
 _sheet_option = click.option(
     "--sheet", metavar="NAME", help="Sheet of an .xlsx workbook. Default: the only one with cells."
+)
+_incomplete_option = click.option(
+    "--incomplete",
+    is_flag=True,
+    help="Accept a list that lacks some of its pages, or a last row that may be truncated.",
+)
+_backslashes_option = click.option(
+    "--backslashes",
+    type=click.Choice(["escapes", "literal"]),
+    help="Whether backslashes in CSV cells are escapes, as in the output of PostgreSQL's COPY."
+    " Default: literal, but reject doubtful cells in tab-separated files.",
 )
 
 
 def reader_options(command: Command) -> Command:
     """Add the options that every importer passes to `Conventions`."""
+    command = _incomplete_option(_backslashes_option(command))
     command = _keys_option(_header_option(_sheet_option(command)))
     return _quotes_option(_apostrophes_option(_uneven_rows_option(_json_key_option(command))))

@@ -121,15 +121,16 @@ class OwnInput:
         boards: Path | None = None,
         decimal_mark: str | None = None,
         date_order: str | None = None,
+        **options: Any,
     ) -> None:
         given = _read_boards(boards) if boards else {}
         self._rows: list[Row] = []
         self.skipped = 0
         regions: dict[str, None] = {}
         self.boards: dict[str, BoardSpec] = {}
-        conventions = Conventions(
-            decimal_mark, date_order, spaces="keep", quotes="csv", apostrophes="remove"
-        )
+        chosen = {name: value for name, value in options.items() if value is not None}
+        defaults: dict[str, Any] = {"spaces": "keep", "quotes": "csv", "apostrophes": "remove"}
+        conventions = Conventions(decimal_mark, date_order, **(defaults | chosen))
         with rereadable(path) as (file, name):
             table = Table(file, _FIELDS, conventions, name)
             for record in table.records:
@@ -145,7 +146,6 @@ class OwnInput:
             raise InputError(f"{name}: has {len(regions)} regions; the maximum is {REGIONS_MAX}")
         self.regions: tuple[str, ...] = tuple(regions)
         self.rows_total = len(self._rows)
-        self.warnings = [*table.warnings.values()]
 
     def rows(self) -> Iterator[Row]:
         """All rows, in the file's order."""

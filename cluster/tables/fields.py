@@ -13,7 +13,7 @@ class Field(NamedTuple):
     """A column to read: its accepted headers by preference, and the option that renames it.
 
     In a CSV file, the spellings in `nulls` are empty cells. In JSON, `""` is a value if
-    the field `keeps_empty`. A field that `is_hint` only informs warnings: its column never causes
+    the field `keeps_empty`. A field that `is_hint` only informs checks: its column never causes
     an error, and remains `unread`. If the only field `may_be_bare`, a plain list has its values.
     """
 

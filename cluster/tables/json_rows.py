@@ -2,7 +2,7 @@
 
 A file has one or more documents, such as the pages of an API. Its rows are the documents
 themselves, the elements of an array, or the values of a keyed object, whose keys are members.
-Where a file has a second plausible reading, a warning names the option that selects it.
+Where a file has a second plausible reading, an error names the options that decide.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class JsonRows:
     """The rows under the dotted key `chosen`, or in the only plausible place.
 
     Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
-    `keys` and `header` are as in `Layout`. `warnings` has one message of each kind.
+    `keys` and `header` are as in `Layout`.
     `lists` has the file's pages of each list.
     """
 
@@ -66,7 +66,6 @@ class JsonRows:
         keys: str | None,
         header: list[str] | None,
     ) -> None:
-        self.warnings: dict[str, str] = {}
         self.lists: dict[Origin, Pages] = {}
         self._fields, self._keys, self._header = [*fields.values()], keys, header
         self._arrays = ArrayHeader(self._fields, header)
@@ -112,7 +111,9 @@ class JsonRows:
         if not candidates:
             self._infer_without_table(first, may_be_keyed=may_be_keyed)
             return
-        table = candidates[0] if len(candidates) == 1 else self._only_fitting_array(candidates)
+        if len(candidates) > 1:
+            raise LayoutError(f"has several sets of rows; {_choose(candidates)}")
+        (table,) = candidates
         self._key, self._is_keyed = table.key, table.is_keyed
         if grids and grids != [table]:
             option = _option(grids[0].key)
@@ -132,15 +133,6 @@ class JsonRows:
             self._other_reading = f"if {keys[-1]!r:.60} is the list, pass {_option(keys[-1])}"
         plural = f"{self._value}s"
         return [_Table(plural)] if plural in keys else []
-
-    def _only_fitting_array(self, candidates: list[_Table]) -> _Table:
-        """Choose among several sets of rows with a warning, or else raise LayoutError."""
-        choice = f"has several sets of rows; {_choose(candidates)}"
-        arrays = [table for table in candidates if table.fitting and not table.is_keyed]
-        if len(arrays) != 1:
-            raise LayoutError(choice)
-        self.warnings["sets"] = f"only {arrays[0].key!r:.60} is read, but the file {choice}"
-        return arrays[0]
 
     def _infer_without_table(self, first: dict[str, Any], *, may_be_keyed: bool) -> None:
         """The document itself is either one row, or a value for each member."""
@@ -168,8 +160,8 @@ class JsonRows:
         if first is not None:
             names = [name for name, _ in _leaves(first)]
             cause = f"no row has a field {not_among(unseen, names)}"
-            if hint := self.warnings.get("inner rows", self._other_reading):
-                raise LayoutError(f"{cause}; {hint}")
+            if self._other_reading:
+                raise LayoutError(f"{cause}; {self._other_reading}")
             raise LayoutError(cause, names=names)
 
     def read(self, reader: JsonReader) -> _Rows:
@@ -262,14 +254,15 @@ class JsonRows:
     def _check_lone_row(self, row: dict[str, Any]) -> None:
         """Counts by word have the fields of a row if `member` and `score` are among the words."""
         self._other_reading = self._other_reading or _as_members(self._key)
-        if all(each is None or NUMBER.fullmatch(str(each)) for each in row.values()):
-            self.warnings["lone row"] = (
-                "an object of numbers is read as one row; pass --keys members if its keys are the"
-                " members, or else --keys fields"
+        has_only_numbers = all(each is None or NUMBER.fullmatch(str(each)) for each in row.values())
+        if has_only_numbers and self._fits(row):
+            raise LayoutError(
+                "an object of numbers has two readings; pass --keys members if its keys are the"
+                " members, or --keys fields if it is one row"
             )
 
     def _check_inner_rows(self, row: dict[str, Any], line: int) -> None:
-        """A club with a list of members has the fields of a row too. Alone, it is ambiguous."""
+        """A club with a list of members has the fields of a row too."""
         for table in self._tables_in(row, keys_are_members=False):
             if not table.fitting or table.key == ROOT:
                 continue
@@ -278,12 +271,8 @@ class JsonRows:
                 continue
             inner = table.key if self._key == ROOT else f"{self._key}.{table.key}"
             cause = f"rows under {table.key!r:.60}; pass {_option(inner)} to import those"
-            if is_row:
-                cause += f", or {_option(self._key)} to import the outer objects"
-            is_alone = self._is_single and self._key == ROOT
-            if is_alone or not self._member.matches([*self._flattened(row)]):
-                raise LayoutError(f"the object has {cause}", line)
-            self.warnings.setdefault("inner rows", f"line {line} has unread {cause}")
+            outer = f"{_option(self._key)} to import the outer objects"
+            raise LayoutError(f"the object has {cause}, or {outer}", line)
 
     def _keyed_rows(self, reader: JsonReader) -> _Rows:
         kinds = set()
@@ -295,9 +284,9 @@ class JsonRows:
                 cause = f"{key!r:.60} is not a member's row like the others"
                 raise LayoutError(f"{cause}; remove it, or select the rows with --json-key", line)
             if self._keys is None and _RESPONSE_FIELD.fullmatch(key):
-                cause = f"{key!r:.60} is read as a member, but may be a field of a saved response"
+                cause = f"{key!r:.60} may be a member, or a field of a saved response"
                 remedy = "check the file, and pass --keys members if it is a member"
-                self.warnings.setdefault("response", f"{cause} or error; {remedy}")
+                raise LayoutError(f"{cause} or error; {remedy}", line)
             yield line, _with_key(key, value if isinstance(value, dict) else {self._value: value})
 
     def _tables_in(

@@ -7,6 +7,7 @@ import csv
 import gzip
 import json
 import re
+import shlex
 import sys
 import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
@@ -26,7 +27,7 @@ from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
 from cluster.tables.json_reader import JsonReader
 from cluster.tables.json_rows import JsonRows
-from cluster.tables.pages import Origin, Pages
+from cluster.tables.pages import Origin, Pages, add_pages
 from cluster.tables.quotes import joins_rows, needlessly_quoted
 from cluster.tables.splits import SplitValues, splits_text
 
@@ -74,6 +75,7 @@ class Layout(NamedTuple):
     keys: whether the keys of a JSON object are `members`, or the `fields` of one row.
     spaces: `keep` preserves the spaces around each line if `header` names a single column.
     sheet: the name of a workbook's sheet.
+    incomplete: accept a partial list of pages, and a last row that may be truncated.
     """
 
     quotes: str | None = None
@@ -83,6 +85,7 @@ class Layout(NamedTuple):
     keys: str | None = None
     spaces: str | None = None
     sheet: str | None = None
+    incomplete: bool = False
 
 
 class Record(NamedTuple):
@@ -144,6 +147,9 @@ class Records:
     file), `selected` (the fields that it has), `unread` (the first line of every other column),
     `is_export` (the header is that of Tallyring's exports), `lists` (see `JsonRows`)
     and `bytes_read`.
+
+    Some doubts are raised only after the last row, so callers must read to the end before they
+    write. A caller that has several files clears `has_all_pages`, and calls `require_complete`.
     """
 
     def __init__(self, path: Path, fields: Mapping[str, Field], layout: Layout, name: str) -> None:
@@ -157,9 +163,9 @@ class Records:
         self.is_export = False
         self.is_workbook = False
         self.lists: dict[Origin, Pages] = {}
-        self.warnings: dict[str, str] = {}
         self.bytes_read = 0
         self.keeps_others = False
+        self.has_all_pages = True
         self._layout = layout
         self._quote = None if layout.quotes == "literal" else '"'
         self._has_bom = False
@@ -198,13 +204,20 @@ class Records:
         """Whether nulls and documents are written as text, unlike in JSON."""
         return self.is_workbook or self.delimiter is not None
 
+    @property
+    def is_saved_export(self) -> bool:
+        """Whether the file also has an export's BOM and delimiter, unlike a lookalike header."""
+        return self.is_export and self._has_bom and self.delimiter == ","
+
     def reopened(self) -> Records:
         """An independent reader of the same rows."""
         return self.with_fields(self.fields)
 
     def with_fields(self, fields: Mapping[str, Field]) -> Records:
         """An independent reader of other columns of the same file."""
-        return Records(self.path, fields, self._layout, self.name)
+        records = Records(self.path, fields, self._layout, self.name)
+        records.has_all_pages = False  # this reader checks them
+        return records
 
     def shares_column(self, field: str) -> bool:
         """Whether another field was selected from the same column."""
@@ -277,13 +290,9 @@ class Records:
                     if cells[index] == "" and self.fields[name].keeps_empty:
                         record.values[name] = ""
                 yield record
-        self.warnings |= {kind: f"{self.name}: {cause}" for kind, cause in rows.warnings.items()}
         self.lists = rows.lists
-        if gap := max((pages.gap() for pages in self.lists.values()), default=""):
-            self.warnings["partial"] = (
-                f"{self.name}: has only part of a list, because {gap}; append the remaining pages"
-                " to the file, and repeat the command"
-            )
+        if self.has_all_pages:
+            require_complete([self])
 
     def _workbook_records(self) -> Iterator[Record]:
         with closing(workbook.sheet_rows(self.path, self._layout.sheet)) as rows:
@@ -359,11 +368,11 @@ class Records:
             skipped, delimiter = self._find_header(head)
         except LayoutError:
             return [field.headers[0]]
-        if delimiter == _SPACES or "".join(head[:skipped]).strip():
-            cause = (
-                f"is read as the header; if every line is a name, pass --header {field.headers[0]}"
-            )
-            self.warnings["header"] = f"{self.name}: line {skipped + 1} {cause}"
+        above = (line for line in head[:skipped] if not line.startswith("#TYPE "))  # PowerShell
+        if delimiter == _SPACES or "".join(above).strip():
+            name = field.headers[0]
+            cause = f"may be the header or a name; pass {field.option} {name} if it is the header"
+            raise self._error(skipped + 1, f"{cause}, or --header {name} if every line is a name")
         return None
 
     def _given_header(self, names: list[str], head: list[str]) -> _Row:
@@ -389,8 +398,11 @@ class Records:
         columns = _Columns(header, [(i, self.fields[name]) for name, i in indexes.items()])
         numbers = columns.numbers
         if self._layout.header is None and any(NUMBER.fullmatch(header[i]) for i in numbers):
-            cause = "the header has a number as the name of the scores; if it is a row"
-            self.warnings["header"] = str(self._error(line, f"{cause}, pass --header"))
+            cause = (
+                "the name of the scores is a number, so this line may be a row; name the columns"
+            )
+            same = shlex.quote(",".join(header))
+            raise self._error(line, f"{cause} with --header, as {same:.200} if it is the header")
         splits = SplitValues(self.delimiter, numbers, {*indexes.values()} - numbers)
         for row in rows:
             line, texts, cells = row
@@ -405,8 +417,8 @@ class Records:
             if len(cells) < columns.named:
                 present = {name: index for name, index in indexes.items() if index < len(cells)}
             yield self._record(line, header, cells, present)
-        if not self._layout.uneven_rows and (warning := splits.warning()):
-            self.warnings["split"] = str(self._error(*warning))
+        if not self._layout.uneven_rows and (doubt := splits.doubt()):
+            raise self._error(*doubt)
 
     def _check_quotes(self, row: _Row, columns: _Columns, header_text: str) -> None:
         """Reject quotes that may be part of values, unless an option or our export settles it."""
@@ -445,9 +457,9 @@ class Records:
         if splits_text(cells) or self.delimiter == _SPACES:  # any cell may be the missing one
             cause = f"{self._mismatch(named, len(cells))}; remove the line if it is not a row"
             raise self._error(line, f"{cause}, or pass --uneven-rows")
-        if not texts[-1].endswith(("\n", "\r")):
+        if not (texts[-1].endswith(("\n", "\r")) or self._layout.incomplete):
             cause = f"the last row has {len(cells)} of {named} columns; the file may be truncated"
-            self.warnings["truncated"] = str(self._error(line, cause))
+            raise self._error(line, f"{cause}; save it again, or pass --incomplete")
 
     def _check_padded_row(self, row: _Row, named: int) -> None:
         """Reject extra empty cells that an unquoted delimiter may have shifted out of the row."""
@@ -544,6 +556,19 @@ class Records:
         self.selected.update(indexes)
         self.is_export = any(names.issubset(header) for names in _EXPORT_HEADERS)
         return indexes
+
+
+def require_complete(files: Sequence[Records]) -> None:
+    """Raise InputError if the files, which have been read, together lack pages of a list."""
+    lists: dict[Origin, Pages] = {}
+    for file in files:
+        for origin, pages in file.lists.items():
+            add_pages(lists, origin, pages)
+    for file in files:
+        gap = max((lists[origin].gap() for origin in file.lists), default="")
+        if gap and not file._layout.incomplete:
+            remedy = "add the remaining pages, or pass --incomplete"
+            raise InputError(f"{file.name}: has only part of a list, because {gap}; {remedy}")
 
 
 def _head(lines: Iterator[str]) -> list[str]:

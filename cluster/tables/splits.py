@@ -38,10 +38,10 @@ class SplitValues:
                 if is_one and value in text:  # otherwise one of the cells is quoted
                     self._suspect = len(cells), line, value
 
-    def warning(self) -> tuple[int, str] | None:
+    def doubt(self) -> tuple[int, str] | None:
         """The line and the message, once all rows are added."""
         width, line, value = self._suspect
         if width <= min(self._widths, default=0):
             return None
-        cause = f"{value!r:.60} is read as two cells, but other rows are shorter"
+        cause = f"{value!r:.60} may be one value or two, because other rows are shorter"
         return line, f"{cause}; quote it if it is one value, or else pass --uneven-rows"

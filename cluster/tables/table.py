@@ -20,7 +20,7 @@ from cluster.tables.errors import InputError, Options, UndecidedError
 from cluster.tables.fields import Field
 from cluster.tables.numbers import number_readings
 from cluster.tables.records import Layout, Record, Records
-from cluster.tables.text import is_enclosed, trimmed, unescape
+from cluster.tables.text import is_enclosed, read_backslashes, trimmed, unescape
 from cluster.tables.times import COMPACT_HOUR, compact_hour, time_readings, unix_ms
 from cluster.tables.workbook import DIGITS_MAX
 
@@ -41,12 +41,14 @@ class Conventions:
     header: str | None = None
     keys: str | None = None
     sheet: str | None = None
+    incomplete: bool = False
+    backslashes: str | None = None
 
 
 class Table:
     """Typed access to `records`. Every failure is an InputError with line, column and cause.
 
-    `path` may be read more than once; see `rereadable`. `warnings` has one message per field.
+    `path` may be read more than once; see `rereadable`.
     `reader` takes the arguments of `Records`.
     """
 
@@ -60,7 +62,6 @@ class Table:
     ) -> None:
         layout = Layout(*(getattr(conventions, option) for option in Layout._fields))
         self.records = reader(path, fields, layout, name)
-        self.warnings = self.records.warnings
         self._read_number = partial(number_readings, durations=conventions.durations)
         self._conventions = conventions
         self._evidence: dict[str, set[frozenset[str]]] = {}
@@ -96,13 +97,13 @@ class Table:
         try:
             if self.records.is_workbook:
                 return trimmed(value, self._conventions.spaces)
+            value = self._without_escapes(value)
             text = unescape(value, self._conventions.spaces, chosen or default)
         except ValueError as error:
             raise self.invalid(record, field, error) from None
-        if text != value and not chosen and is_enclosed(value):
-            cause = f"is read as {text!r:.60} because the file has the header of an export"
-            warning = self.invalid(record, field, f"{cause}; --apostrophes keep prevents that")
-            self.warnings.setdefault(field, str(warning))
+        if text != value and not chosen and is_enclosed(value) and not self.records.is_saved_export:
+            cause = f"may mean {text!r:.60}; pass --apostrophes remove or --apostrophes keep"
+            raise self.invalid(record, field, cause)
         return text
 
     def choice(self, record: Record, field: str, names: Sequence[str]) -> str:
@@ -177,11 +178,21 @@ class Table:
     def document(self, record: Record, field: str) -> Any:
         """Read an optional JSON value."""
         value = record.values.get(field)
+        if value and self.records.delimiter:
+            try:
+                value = self._without_escapes(value)
+            except ValueError as error:
+                raise self.invalid(record, field, error) from None
         try:
             is_text = isinstance(value, str) and self.records.has_cells
             return json.loads(value) if value and is_text else value
         except (ValueError, RecursionError):
             raise self.invalid(record, field, "is not JSON") from None
+
+    def _without_escapes(self, cell: str) -> str:
+        """Only tab-separated files are in doubt, because databases dump that format."""
+        default = None if self.records.delimiter == "\t" else "literal"
+        return read_backslashes(cell, self._conventions.backslashes or default)
 
     def _value(self, record: Record, field: str) -> Any:
         if field not in record.values:

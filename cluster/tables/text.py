@@ -21,6 +21,8 @@ _BEFORE_FORMULA = rf"""(?=['" ]*[{re.escape("".join(_FORMULA_STARTS))}])"""
 _INNER_FORMULA = re.compile(_AFTER_SEPARATOR + _BEFORE_FORMULA)
 _INNER_APOSTROPHE = re.compile(f"{_AFTER_SEPARATOR}'{_BEFORE_FORMULA}")
 _SEPARATOR = re.compile(r'[,;|"\s]')
+_ESCAPES = dict(zip("\\0bfnrtv", "\\\0\b\f\n\r\t\v", strict=True))  # of COPY and mysql --batch
+_ESCAPE = re.compile(r"\\(.?)", re.DOTALL)
 _ERRORS = frozenset(("#NAME?", "#N/A", "#REF!", "#VALUE!", "#DIV/0!", "#NUM!", "#ERROR!"))
 
 
@@ -74,6 +76,21 @@ def trimmed(cell: str, spaces: str | None) -> str:
         cause = "has surrounding spaces; pass --spaces trim or --spaces keep"
         raise UndecidedError(cause, {"--spaces": "trim"})
     return cell.strip() if spaces == "trim" else cell
+
+
+def read_backslashes(cell: str, backslashes: str | None) -> str:
+    """Read backslashes as `escapes` or as `literal`. Raises ValueError if None leaves a doubt."""
+    if backslashes == "literal" or "\\" not in cell:
+        return cell
+    is_escaped = all(character in _ESCAPES for character in _ESCAPE.findall(cell))
+    if backslashes is None:
+        if is_escaped:
+            remedy = "pass --backslashes escapes or --backslashes literal"
+            raise ValueError(f"may have the escapes of a database dump; {remedy}")
+        return cell
+    if not is_escaped:
+        raise ValueError("has an unknown escape, so it does not match --backslashes escapes")
+    return _ESCAPE.sub(lambda match: _ESCAPES[match[1]], cell)
 
 
 def is_enclosed(cell: str) -> bool:

@@ -45,9 +45,10 @@ for command in json.loads(Path(sys.argv[1]).read_text()):
         error = f"{result.output} {result.exception!r}" * bool(result.exit_code)
         if command[0] == "final" and not error:
             rows = [[json.loads(result.stdout)["hash"]]]
-    elif len(command) == 3:  # it has no options for the layout
+    elif "--header" not in command:  # the previous release has no such option
         try:
-            entries = [row.entries[0] for row in OwnInput(Path(command[2])).rows()]
+            options = {"incomplete": True} if "--incomplete" in command else {}
+            entries = [row.entries[0] for row in OwnInput(Path(command[2]), **options).rows()]
             rows = [[entry.member, entry.number] for entry in entries]
         except InputError as cause:
             error = str(cause)
@@ -153,6 +154,7 @@ ENCODINGS = {
     "gzip": lambda text: gzip.compress(text.encode()),
 }
 MAIN_FORMS = ("csv", "csv --header", "quoted --header", "jq")  # in each encoding
+PARTIAL_FORMS = ("first page", "response")
 FIRST_LINE_FORMS = ("csv --header", "quoted --header", "indented --header", "names")
 
 
@@ -203,8 +205,18 @@ def misread(tree, files, folder):
     return {case: result for case, result in results if result != files[case][1]}
 
 
+def deciding_options(case):
+    """The options for a file that the previous release read with a warning."""
+    if case.form == "title" and case.command.startswith("remove-likes"):
+        return ["--actor-column", "actor"]
+    return ["--incomplete"] if case.form in PARTIAL_FORMS else []
+
+
 def test_readable_files_stay_readable(previous, files, tmp_path):
-    today = misread(ROOT, files, tmp_path)
+    decided = {
+        case: ([*command, *deciding_options(case)], rows) for case, (command, rows) in files.items()
+    }
+    today = misread(ROOT, decided, tmp_path)
     # Only files that fail today can be regressions. Each command's first file is a control.
     controls = {case.command: case for case in reversed(files)}.values()
     suspects = {case: files[case] for case in (*controls, *today)}

@@ -1,4 +1,4 @@
-"""Saved API pages warn if their list continues, and actors need no column."""
+"""Saved API pages are rejected if their list continues, and actors need no column."""
 
 import json
 
@@ -11,11 +11,19 @@ from cluster.commands.terminal import CommandError
 
 @pytest.fixture
 def actors(tmp_path, capsys):
-    def read(text, column="actor", **options):
+    def read(text, column=None, **options):
         (file := tmp_path / "in").write_text(text)
         return _read_actors(str(file), column, **options), capsys.readouterr().err
 
     return read
+
+
+def check_pages(actors, text, cause, **options):
+    """Return the names. With a `cause`, only --incomplete may accept the text."""
+    if cause:
+        with pytest.raises(CommandError, match=f"{cause}.*--incomplete"):
+            actors(text, **options)
+    return actors(text, incomplete=bool(cause), **options)[0]
 
 
 def page(**fields):
@@ -36,10 +44,8 @@ def page(**fields):
         ({"next_reset": "Monday"}, None),
     ],
 )
-def test_page_warning_names_the_cursor(actors, fields, cause):
-    names, warning = actors(page(**fields))
-    assert names == {"ann"}
-    assert repr(cause) in warning if cause else not warning
+def test_error_names_the_cursor(actors, fields, cause):
+    assert check_pages(actors, page(**fields), cause and repr(cause)) == {"ann"}
 
 
 def test_only_its_own_last_page_completes_a_list(actors):
@@ -48,7 +54,7 @@ def test_only_its_own_last_page_completes_a_list(actors):
     for text in (first + last, last + first, page(nextPageToken="c2") + page()):
         assert not actors(text)[1]
     for text in (first + first, f"[{first}]", first + last.replace("spam", "song")):
-        assert "'next'" in actors(text, json_key="items")[1]
+        assert check_pages(actors, text, "'next'", json_key="items") == {"ann"}
 
 
 def likes(*counts, **fields):
@@ -76,16 +82,15 @@ def likes(*counts, **fields):
     ],
 )
 def test_total_above_the_rows_announces_more_pages(actors, text, gap):
-    names, warning = actors(text)
-    assert len(names) == text.count("actor")
-    assert gap in warning if gap else not warning
+    assert len(check_pages(actors, text, gap)) == text.count("actor")
 
 
-def test_demo_warns_of_a_partial_list(tmp_path, capsys):
+def test_demo_rejects_a_partial_list(tmp_path):
     row = {"region": "eu", "board": "xp", "member": "ann", "add": 1}
     (file := tmp_path / "in").write_text(page(items=[row], next="c2"))
-    assert _workload(False, None, file, None).rows_total == 1
-    assert "'next'" in capsys.readouterr().err
+    with pytest.raises(CommandError, match="'next'"):
+        _workload(False, None, file, None)
+    assert _workload(False, None, file, None, incomplete=True).rows_total == 1
 
 
 @pytest.mark.parametrize("header", [None, "actor"])
@@ -119,9 +124,10 @@ def test_lines_of_jq_and_psql(actors, text, options, names):
 
 
 @pytest.mark.parametrize("name", ["Actor", "bad actor"])
-def test_name_that_is_read_as_the_header_gets_a_warning(actors, name):
+def test_name_that_may_be_the_header_needs_an_option(actors, name):
     text = f"bo\n{name}\nAnn Lee\n"
-    assert "--header actor" in actors(text)[1]
+    with pytest.raises(CommandError, match=r"--actor-column actor .*--header actor"):
+        actors(text)
     assert actors(text, header="actor") == ({"bo", name, "Ann Lee"}, "")
 
 
@@ -141,4 +147,4 @@ def test_name_that_is_read_as_the_header_gets_a_warning(actors, name):
 )
 def test_doubtful_lists_are_rejected(actors, text, column, cause):
     with pytest.raises(CommandError, match=cause):
-        actors(text, column)
+        actors(text, None if column == "actor" else column)

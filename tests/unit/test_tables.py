@@ -128,13 +128,12 @@ def test_uneven_rows_option_drops_no_value(tmp_path, row):
         read(tmp_path, f"player_id,score,note\n{row}\n".encode(), uneven_rows=True)
 
 
-@pytest.mark.parametrize(("end", "warnings"), [("\n", []), ("", ["truncated"])])
-def test_short_row_lacks_its_optional_fields(tmp_path, end, warnings):
+@pytest.mark.parametrize(("end", "incomplete"), [("\n", False), ("", True)])
+def test_short_row_lacks_its_optional_fields(tmp_path, end, incomplete):
     (tmp_path / "in").write_text(f"player_id,score,data\nann,5,\nbob,3{end}")
     fields = FIELDS | {"data": Field(("data",), required=False, nulls=("NULL",))}
-    table = Table(tmp_path / "in", fields, Conventions())
+    table = Table(tmp_path / "in", fields, Conventions(incomplete=incomplete))
     assert ["data" in row.fields for row in table.records] == [True, False]
-    assert [*table.warnings] == warnings
 
 
 @pytest.mark.parametrize("note", ["Hi!\ncats,dogs,chess", "Hi!\r\nBorn in May, 1990, in Rome"])
@@ -180,7 +179,9 @@ def test_doubtful_apostrophe_needs_an_option(tmp_path, cell):
 )
 def test_released_exports_keep_their_names(tmp_path, text):
     (tmp_path / "in").write_bytes(text.encode())
-    table = Table(tmp_path / "in", {"member": Field(("member",))}, Conventions())
+    is_saved_again = ";" in text
+    conventions = Conventions(apostrophes="remove" if is_saved_again else None)
+    table = Table(tmp_path / "in", {"member": Field(("member",))}, conventions)
     assert [table.text(row, "member") for row in table.records] == ["-'", "'-'", "a,,,\n,,,b"]
 
 
@@ -398,8 +399,7 @@ def read_members(tmp_path, text, score="score", **conventions):
     fields = {"member": Field(("member",)), "score": Field((score,), is_number=True)}
     fields["data"] = Field(("data",), required=False)
     table = Table(tmp_path / "in", fields, Conventions(**conventions))
-    rows = [(table.text(row, "member"), table.number(row, "score")) for row in table.records]
-    return rows, [*table.warnings.values()]
+    return [(table.text(row, "member"), table.number(row, "score")) for row in table.records]
 
 
 @pytest.mark.parametrize(
@@ -412,7 +412,7 @@ def read_members(tmp_path, text, score="score", **conventions):
 )
 def test_json_row_with_other_nested_values_is_a_row(tmp_path, row):
     text = json.dumps({"member": "ann", "score": 5} | row)
-    assert read_members(tmp_path, text) == ([("ann", 5)], [])
+    assert read_members(tmp_path, text) == [("ann", 5)]
 
 
 @pytest.mark.parametrize(
@@ -446,14 +446,14 @@ def test_json_forms_larger_than_the_buffer(tmp_path, form):
         "nested": [{"log": [*objects], "users": objects, "version": 2}],
         "pages": [{"rows": [{"member": m, "score": n} for m, n in rows[i::2]]} for i in (0, 1)],
     }
-    assert sorted(read_members(tmp_path, "".join(map(json.dumps, documents[form])))[0]) == rows
+    assert sorted(read_members(tmp_path, "".join(map(json.dumps, documents[form])))) == rows
 
 
 @pytest.mark.parametrize("cell", ["{}", '"{}"'])
 def test_cell_may_fill_the_longest_row(tmp_path, cell):
     row = f"ann,5,{cell}"
     longest = "member,score,note\r\n" + row.format("x" * (ROW_CHARS_MAX - len(row) + 2))
-    assert read_members(tmp_path, f"{longest}\r\nbob,3,")[0] == [("ann", 5), ("bob", 3)]
+    assert read_members(tmp_path, f"{longest}\r\nbob,3,") == [("ann", 5), ("bob", 3)]
     with pytest.raises(InputError, match=r"in:2: .*1,048,576"):
         read_members(tmp_path, longest.replace("ann", "anna") + "\r\n")
 
@@ -471,17 +471,20 @@ def test_cell_may_fill_the_longest_row(tmp_path, cell):
         ("member,score,note\nann,1,hi\nbob,950\n", None),
     ],
 )
-def test_warning_if_a_longer_row_may_split_a_value(tmp_path, text, line):
-    warnings = read_members(tmp_path, text)[1]
-    assert [f"in:{line}: " in warning for warning in warnings] == [True] * bool(line)
-    assert read_members(tmp_path, text, uneven_rows=True)[1] == []
+def test_longer_row_that_may_split_a_value_is_rejected(tmp_path, text, line):
+    rows = read_members(tmp_path, text, uneven_rows=True)
+    if line is None:
+        assert read_members(tmp_path, text) == rows
+        return
+    with pytest.raises(InputError, match=f"in:{line}: .*--uneven-rows"):
+        read_members(tmp_path, text)
 
 
 @pytest.mark.parametrize(
     "text", ["AAA;4,5\nBBB;3,0", "\nAAA\t4.5\nBBB\t3\n", "AAA, 4.5\nBBB, 3", 'AAA,"4,5"\nBBB,3']
 )
 def test_header_option_detects_the_delimiter(tmp_path, text):
-    assert read_members(tmp_path, text, header="member,score") == ([("AAA", 4.5), ("BBB", 3)], [])
+    assert read_members(tmp_path, text, header="member,score") == [("AAA", 4.5), ("BBB", 3)]
 
 
 @pytest.mark.parametrize(
@@ -492,10 +495,11 @@ def test_unusable_header_option_is_rejected(tmp_path, text, header):
         read_members(tmp_path, text, header=header)
 
 
-def test_warning_if_the_header_of_scores_is_a_number(tmp_path):
-    rows, (warning,) = read_members(tmp_path, "member,9\nBBB,3\n", score="9")
-    assert rows == [("BBB", 3)]
-    assert "--header" in warning
+def test_number_as_the_header_of_scores_needs_an_option(tmp_path):
+    text = "member,9\nBBB,3\n"
+    with pytest.raises(InputError, match="--header"):
+        read_members(tmp_path, text, score="9")
+    assert read_members(tmp_path, text, score="9", header="member,9") == [("BBB", 3)]
 
 
 def test_rows_within_one_member_are_not_chosen_silently(tmp_path):
@@ -509,7 +513,7 @@ def test_large_set_of_rows_does_not_hide_the_next(tmp_path):
     text = json.dumps({"g1": {f"u{n}": user for n in range(400)}, "g2": {"ann": {"score": 5}}})
     with pytest.raises(InputError, match=r"--json-key \('g1', 'g2'\)"):
         read_members(tmp_path, text)
-    assert read_members(tmp_path, text, json_key="g2")[0] == [("ann", 5)]
+    assert read_members(tmp_path, text, json_key="g2") == [("ann", 5)]
 
 
 @pytest.mark.parametrize(
@@ -524,18 +528,17 @@ def test_suggested_key_has_no_control_characters(tmp_path, document):
 @pytest.mark.parametrize("member", ["member", "score", "id"])
 def test_key_may_be_spelled_like_a_field(tmp_path, member):
     text = json.dumps({member: {"score": 1}, "ann": {"score": 2}})
-    assert read_members(tmp_path, text)[0] == [(member, 1), ("ann", 2)]
+    assert read_members(tmp_path, text) == [(member, 1), ("ann", 2)]
 
 
 @pytest.mark.parametrize("key", [None, ".", "words"])
 def test_word_counts_that_read_as_one_row_name_the_option(tmp_path, key):
     words = {"home": 110, "member": 40, "score": 7, "about": 3}
     text = json.dumps({key: words} if key == "words" else words)
-    rows, (warning,) = read_members(tmp_path, text, json_key=key)
-    assert "--keys members" in warning
-    assert read_members(tmp_path, text, json_key=key, keys="members") == ([*words.items()], [])
-    assert read_members(tmp_path, text, json_key=key, keys="fields") == (rows, [])
-    assert rows == [("40", 7)]
+    with pytest.raises(InputError, match="--keys members"):
+        read_members(tmp_path, text, json_key=key)
+    assert read_members(tmp_path, text, json_key=key, keys="members") == [*words.items()]
+    assert read_members(tmp_path, text, json_key=key, keys="fields") == [("40", 7)]
     with pytest.raises(InputError, match="--keys members"):
         read_members(tmp_path, text.replace("score", "help"), json_key=key)
 
@@ -544,18 +547,18 @@ def test_word_counts_that_read_as_one_row_name_the_option(tmp_path, key):
     "document",
     [{"error": 429, "retry_after": 30}, {"statusCode": 503}, {"ann": 5, "total_pages": 2}],
 )
-def test_warning_if_keys_are_those_of_an_api_response(tmp_path, document):
-    rows, (warning,) = read_members(tmp_path, json.dumps(document))
-    assert "--keys members" in warning
-    assert read_members(tmp_path, json.dumps(document), keys="members") == (rows, [])
+def test_keys_of_an_api_response_need_an_option(tmp_path, document):
+    with pytest.raises(InputError, match="--keys members"):
+        read_members(tmp_path, json.dumps(document))
+    assert read_members(tmp_path, json.dumps(document), keys="members") == [*document.items()]
 
 
-def test_array_is_preferred_to_a_summary_with_a_warning(tmp_path):
+def test_array_and_summary_need_an_option(tmp_path):
     summary = {"best": {"score": 5}, "mean": {"score": 5}}
     text = json.dumps({"summary": summary, "rows": [{"member": "ann", "score": 5}]})
-    rows, (warning,) = read_members(tmp_path, text)
-    assert rows == [("ann", 5)]
-    assert "'summary'" in warning
+    with pytest.raises(InputError, match="'summary', 'rows'"):
+        read_members(tmp_path, text)
+    assert read_members(tmp_path, text, json_key="rows") == [("ann", 5)]
 
 
 @pytest.mark.parametrize(
@@ -570,7 +573,7 @@ def test_array_is_preferred_to_a_summary_with_a_warning(tmp_path):
 def test_rows_without_names_need_a_header(tmp_path, text, header):
     with pytest.raises(InputError, match="--header"):
         read_members(tmp_path, text)
-    assert read_members(tmp_path, text, header=header) == ([("/a", 68), ("/b", 7)], [])
+    assert read_members(tmp_path, text, header=header) == [("/a", 68), ("/b", 7)]
 
 
 @pytest.mark.parametrize(
@@ -592,3 +595,26 @@ def test_too_many_columns_name_the_limit(tmp_path):
     header = ",".join(["member", "score", *(f"c{n}" for n in range(17_000))])
     with pytest.raises(InputError, match="limit of 16,384"):
         read_members(tmp_path, f"{header}\nann,1{',2' * 17_000}\n")
+
+
+ANN = '{"member": "ann", "score": 5}'
+
+
+@pytest.mark.parametrize(
+    ("text", "option", "answer", "rows"),
+    [
+        ("member\tscore\nCORP\\\\eve\t5\n", "backslashes", "escapes", [("CORP\\eve", 5)]),
+        ("member\tscore\nCORP\\\\eve\t5\n", "backslashes", "literal", [("CORP\\\\eve", 5)]),
+        ("member,score,note\nann,5", "incomplete", True, [("ann", 5)]),
+        (f'{{"rows": [{ANN}], "next": "b"}}', "incomplete", True, [("ann", 5)]),
+        ('{"member": 4, "score": 7}', "keys", "fields", [("4", 7)]),
+        ('{"member": 4, "score": 7}', "keys", "members", [("member", 4), ("score", 7)]),
+        ('{"error": 429}', "keys", "members", [("error", 429)]),
+        (f'[{{"member": "club", "score": 9, "all": [{ANN}]}}]', "json_key", ".", [("club", 9)]),
+        ("rank,member,score,reached_at\n1,'@_@',5,\n", "apostrophes", "remove", [("@_@'", 5)]),
+    ],
+)
+def test_doubt_is_an_error_until_an_option_decides(tmp_path, text, option, answer, rows):
+    with pytest.raises(InputError, match=f"--{option.replace('_', '-')}"):
+        read_members(tmp_path, text)
+    assert read_members(tmp_path, text, **{option: answer}) == rows

@@ -72,6 +72,8 @@ class FileOptions:
     header: str | None
     keys: str | None
     sheet: str | None
+    incomplete: bool
+    backslashes: str | None
     sum_rows: bool
     pages: bool
     member: tuple[str, ...]
@@ -152,6 +154,8 @@ class FileOptions:
             self.header,
             self.keys,
             self.sheet,
+            self.incomplete,
+            self.backslashes,
         )
 
     def fields(self, validator: Validator) -> dict[str, Field]:

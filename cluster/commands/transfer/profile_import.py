@@ -45,6 +45,8 @@ _CONVENTIONS = (
     "header",
     "keys",
     "sheet",
+    "incomplete",
+    "backslashes",
 )
 _NO_NAME = ("", "null", *NULLS)
 
@@ -66,6 +68,8 @@ class SourceOptions(NamedTuple):
     header: str | None
     keys: str | None
     sheet: str | None
+    incomplete: bool
+    backslashes: str | None
 
 
 @dataclass(slots=True)
@@ -93,10 +97,8 @@ def run_import(
     """Run the command."""
     _check_usage(source, options)
     summary = Summary(dry_run)
-    if options.redis_key is None:
-        rows = _file_rows(source, options, summary.warnings)
-    else:
-        rows = _hash_rows(source, options)
+    read = _file_rows if options.redis_key is None else _hash_rows
+    rows = read(source, options)
     try:
         with closing(temporary_database()) as spool, progress_bar() as progress:
             _spool(spool, rows, summary)
@@ -163,7 +165,7 @@ def _checked(member: str, name: str, data: Any) -> _Row:
     return member, name, json.dumps(data)
 
 
-def _file_rows(source: str, options: SourceOptions, warnings: list[str]) -> _Rows:
+def _file_rows(source: str, options: SourceOptions) -> _Rows:
     fields = {
         "member": Field((options.member_column or "member",), option="--member-column"),
         "name": Field((options.name_column or "name",), option="--name-column"),
@@ -181,7 +183,6 @@ def _file_rows(source: str, options: SourceOptions, warnings: list[str]) -> _Row
                 yield error
             except Refused as error:
                 yield table.error(record, error.field, error.text)
-        warnings += table.warnings.values()
 
 
 def _file_row(table: Table, record: Record) -> _Row | None:
@@ -189,11 +190,9 @@ def _file_row(table: Table, record: Record) -> _Row | None:
     member, cell = table.text(record, "member"), record.values.get("name")
     if cell is None:
         return None
-    if table.records.has_cells and str(cell).strip() in _NO_NAME:
-        if not table.records.is_export or not cell.strip():
-            return None
-        cause = f"{cell!r} is read as a name because the file has the header of an export"
-        table.warnings.setdefault("null", str(table.error(record, "name", cause)))
+    text = str(cell).strip()
+    if table.records.has_cells and text in _NO_NAME and not (text and table.records.is_export):
+        return None
     data = table.document(record, "data") if "data" in record.fields else UNSET
     return _checked(member, table.text(record, "name"), data)
 

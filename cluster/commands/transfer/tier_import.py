@@ -42,7 +42,7 @@ def spool_tiers(
                     invalid += 1
                     errors += [safe(str(error))] * (invalid <= ERRORS_SHOWN_MAX)
         (rows,) = spool.execute("SELECT count(*) FROM tiers").fetchone()
-        warnings = [*table.warnings.values(), *similar_members(spool, "tiers")]
+        warnings = similar_members(spool, "tiers")
     except InputError as error:
         raise CommandError(safe(str(error))) from None
     except sqlite3.Error as error:

@@ -219,11 +219,8 @@ async def test_following_the_hint_imports_every_member(importer, text, option):
         "\n".join(json.dumps(CLUB | {"members": [row]}) for row in STANDINGS),
     ],
 )
-async def test_listed_rows_that_contain_rows_are_imported_with_a_warning(importer, game, text):
-    assert await importer(text) == {"club": "0"}
-    assert await importer(text, *suggested("--json-key", importer.warnings)) == BOTH | {"club": "0"}
-    assert not importer.warnings
-    await game.delete_profile("club")
+async def test_listed_rows_that_contain_rows_need_an_option(importer, text):
+    assert await importer(text, *suggested("--json-key", await importer(text))) == BOTH
 
 
 async def test_error_lists_nested_fields_that_can_be_selected(importer):

@@ -306,25 +306,24 @@ async def test_page_from_before_a_reset_is_added(agent, cli, saved, name):
     assert scores(agent, name) == {"ann": 900}
 
 
-async def test_pages_with_a_total_warn_until_all_are_given(cli, saved, name):
+async def test_pages_with_a_total_are_rejected_until_all_are_given(cli, saved, name):
     rows = [{"name": f"{name}-{n}", "value": 9} for n in range(3)]
     pages = [saved(json.dumps({"total": 3, "rows": [row]})) for row in rows]
-    (warning,) = (await cli.answers("counters", "import", pages[0]))["warnings"]
-    assert "1 of a total of 3" in warning
-    assert (await cli.answers("counters", "import", *pages[:2]))["warnings"]
+    assert "1 of a total of 3" in await cli.fails("counters", "import", pages[0])
+    assert "--incomplete" in await cli.fails("counters", "import", *pages[:2])
+    await cli.answers("counters", "import", *pages[:2], "--incomplete")
     assert not (await cli.answers("counters", "import", *pages))["warnings"]
 
 
-async def test_partial_list_warns_until_its_last_page_is_given(cli, saved, name):
+async def test_partial_list_is_rejected_until_its_last_page_is_given(cli, saved, name):
     first, last = (
         saved(json.dumps({"rows": [{"member": member, "name": "A", "score": 5}], "next": cursor}))
         for member, cursor in ((name, "c2"), (f"{name}b", None))
     )
     command = ("counters", "import")
-    assert "'next'" in await cli.says("profile", "import", first)
+    assert "'next'" in await cli.fails("profile", "import", first)
     for sources in ([first], [first, saved(json.dumps({f"{name}c": 1}))]):
-        (warning,) = (await cli.answers(*command, *sources))["warnings"]
-        assert "'next'" in warning
+        assert "'next'" in await cli.fails(*command, *sources)
     for sources in ([first, last], [last, first]):
         assert not (await cli.answers(*command, *sources))["warnings"]
 

@@ -39,6 +39,8 @@ class ShapedRecords(Records):
     ) -> None:
         super().__init__(path, fields, layout, name)
         self.keeps_others = shape.columns is not None
+        self.has_all_pages = False
+        self.warnings: dict[str, str] = {}
         self._shape = shape
         self._ignored: dict[str, None] = {}
         self._has_cells = False

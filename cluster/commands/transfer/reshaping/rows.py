@@ -71,7 +71,7 @@ class RowReader:
     def warnings(self) -> list[str]:
         """What was left out, once all records are read. Raises InputError for unknown groupings."""
         records = self._table.records
-        warnings = [*self._table.warnings.values(), *self._places.warnings()]
+        warnings = [*self._places.warnings()]
         if not self._options.no_groups and self._options.columns != "members":
             warnings += unread_groups(records, self._validator.definition)
         if self._data_ignored:

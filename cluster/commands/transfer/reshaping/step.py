@@ -126,7 +126,8 @@ class Reshaper:
             try:
                 if self._stage_rows(index, rows, totals, table.records):
                     totals.resolve()
-                    source.warnings = rows.warnings()
+                    assert isinstance(table.records, ShapedRecords)
+                    source.warnings = [*table.records.warnings.values(), *rows.warnings()]
                     stage.doubts += times.doubts()
                     for problem in times.problems():
                         stage.add_problem(index, problem)
