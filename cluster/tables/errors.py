@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import shlex
+from collections.abc import Iterable, Mapping, Sequence
 
 Options = Mapping[str, str | bool]
 """Command-line options by flag, such as `{"--date-order": "mdy", "--round": True}`."""
@@ -42,7 +43,16 @@ class LayoutError(Exception):
     `line` is 0 for the whole file. `names` are a row's columns, if a required one is missing.
     """
 
-    def __init__(self, cause: str, line: int = 0, names: Sequence[str] = ()) -> None:
+    def __init__(
+        self, cause: str, line: int = 0, names: Sequence[str] = (), answers: Sequence[str] = ()
+    ) -> None:
         super().__init__(cause)
         self.line = line
         self.names = names
+        self.answers = answers
+
+
+def answers_for(option: str, values: Iterable[str]) -> tuple[str, ...]:
+    """The option with each value, quoted for a shell and without control characters."""
+    quoted = (shlex.quote(value) if value.isprintable() else repr(value) for value in values)
+    return tuple(f"{option} {value}" for value in quoted)

@@ -39,26 +39,25 @@ class ArrayHeader:
         self._fields, self._names = fields, names
         self._is_checked = False
 
-    def row(self, cells: list[Any]) -> dict[str, Any] | None:
+    def row(self, cells: list[Any], line: int) -> dict[str, Any] | None:
         """The cells by name; None for an empty row or the header. Raises LayoutError."""
         if not cells:
             return None
         texts = [*map(str, cells)]
         names = self._names = self._names or texts
         if not self._is_checked:
-            self._check(names)
+            self._check(names, line)
         if len(cells) > len(names):
-            raise LayoutError(
-                f"expected {len(names)} columns, found {len(cells)}; name every column"
-            )
+            cause = f"expected {len(names)} columns, found {len(cells)}; name every column"
+            raise LayoutError(cause, line)
         return None if texts == names else dict(zip(names, cells, strict=False))
 
-    def _check(self, names: list[str]) -> None:
+    def _check(self, names: list[str], line: int) -> None:
         for field in self._fields:
             matches = field.matches(names)
             if field.required and not matches:
                 required = [each for each in self._fields if each.required]
-                raise LayoutError(no_header(required, names), names=names)
+                raise LayoutError(no_header(required, names), line, names)
             if len(matches) > 1 and not field.is_hint:
-                raise LayoutError(f"duplicate column {names[matches[0]]!r}")
+                raise LayoutError(f"duplicate column {names[matches[0]]!r}", line)
         self._is_checked = True

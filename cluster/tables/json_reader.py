@@ -2,140 +2,152 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from decimal import Decimal, InvalidOperation
+from itertools import takewhile
 from typing import Any
 
-_SPACE = re.compile(r"\s*")
-_OUTLINE_FIELDS_MAX = 100  # per object
-_OUTLINE_FIELD_CHARS = 50  # what a field costs besides its name
+import ijson
+
+from cluster.tables.errors import LayoutError
+
+OBJECT, ARRAY, END = "start_map", "start_array", "end_file"
+# ijson's C backend would turn half of a surrogate pair into "?", and so rename a member. It also
+# corrupts its results if an integer exceeds Python's limit of 4,300 digits.
+_HALF_PAIR = re.compile(
+    r"(?<!\\)(\\\\)*\\ud[89ab]..(?=[^\\]|\\[^u]|\\u[^d]|\\ud[^c-f])", re.IGNORECASE
+)
+_DIGITS_MAX = 2_000
+_LONG_NUMBER = re.compile(rf"[0-9](?<![0-9]{{2}})[0-9]{{{_DIGITS_MAX}}}")
+_CHUNK_CHARS = 2**14
+_SAMPLE_CHARS_MAX = 2**20
+_SAMPLE_FIELDS_MAX = 100  # per object
+_SAMPLE_FIELD_CHARS = 50  # what a field costs besides its name
 
 
 class JsonReader:
-    """Decodes pieces of text. `line` is where the current value or error is.
+    """A cursor over ijson's events. `kind` is the first event of the next value, on `line`.
 
-    Its methods raise ValueError if the text is invalid or a value exceeds `chars_max`.
+    `pieces` are lines, or parts of long ones. Raises LayoutError if the text is invalid or a value
+    exceeds `chars_max`.
     """
 
-    def __init__(self, pieces: Iterator[str], decoder: json.JSONDecoder, chars_max: int) -> None:
+    def __init__(self, pieces: Iterable[str], chars_max: int) -> None:
         self.line = 1
-        self._pieces = pieces
-        self._decoder = decoder
         self._chars_max = chars_max
-        self._text = ""
-        self._position = 0
-        self._outline_chars = 0
-
-    def peek(self) -> str:
-        """Skip white space and return the next character, with a whole value buffered."""
-        while True:
-            space = _SPACE.match(self._text, self._position)
-            assert space is not None
-            self._advance(space.end())
-            if len(self._text) - self._position >= self._chars_max or not self._refill():
-                return self._text[self._position : self._position + 1]
+        self._value_chars = self._sample_chars = 0
+        self._events = self._parse(pieces)
+        self.kind, self._content = next(self._events)
 
     def value(self) -> Any:
-        """Decode the next value. After an error, `line` is where the value starts."""
-        self.peek()
-        try:
-            value, end = self._decoder.raw_decode(self._text, self._position)
-        except json.JSONDecodeError as error:
-            is_cut = len(self._text) - self._position >= self._chars_max
-            limit = f", or a value exceeds {self._chars_max:,} characters" if is_cut else ""
-            line = self.line + self._text.count("\n", self._position, error.pos)
-            place = f" in line {line}" if line != self.line else ""
-            raise ValueError(f"{error.msg.removesuffix(' at')}{place}{limit}") from None
-        self._advance(end)
+        """Consume and return the next value."""
+        value = self._build(self.kind, self._content)
+        self._advance()
         return value
-
-    def preview(self) -> Any:
-        """Decode the next value without consuming it; None if it is too large or invalid."""
-        self.peek()
-        with suppress(ValueError):
-            return self._decoder.raw_decode(self._text, self._position)[0]
-        return None
 
     def elements(self) -> Iterator[None]:
         """Stop before each element of the next value, an array. The caller consumes it."""
-        return self._items("[", "]")
+        self._advance()
+        while self.kind != "end_array":
+            yield
+        self._advance()
 
     def names(self) -> Iterator[str]:
         """Yield each field name of the next value, an object. The caller consumes its value."""
-        for _ in self._items("{", "}"):
-            if self.peek() != '"':
-                raise ValueError("expected a field name in double quotes")
-            name = self.value()
-            self._expect(":")
-            yield name
+        self._advance()
+        while self.kind != "end_map":
+            yield self.value()
+        self._advance()
 
-    def skip(self) -> None:
-        """Consume the next value, of any size."""
-        opening = self.peek()
-        try:
-            self.value()
-        except ValueError:
-            if opening not in ("[", "{"):
-                raise
-            for _ in self.elements() if opening == "[" else self.names():
-                self.skip()
-
-    def outline(self) -> Any:
-        """Consume the next value, of any size. If it is large, return only a sample of it."""
-        with suppress(ValueError):
-            return self.value()
-        self._outline_chars = 0
-        return self._sample(self._chars_max)
+    def sample(self) -> Any:
+        """Consume a value of any size, keeping only the start of each array and object."""
+        self._sample_chars = 0
+        return self._sample(_SAMPLE_CHARS_MAX)
 
     def _sample(self, limit: int) -> Any:
-        """Keep an array's first element, an object's first fields, and the types of values.
-
-        A field may use half of what remains until `limit`, so that the next ones are seen too.
-        """
-        opening = self.peek()
-        if opening not in ("[", "{"):
+        """A field may use half of what remains until `limit`, so that the next are seen too."""
+        if self.kind == ARRAY:
+            first: list[Any] = []
+            for _ in self.elements():
+                if first:
+                    self._skip()
+                else:
+                    first.append(self._sample(limit))
+            return first
+        if self.kind != OBJECT:
             value = self.value()
-            return "" if isinstance(value, str) else value
-        is_array, sample = opening == "[", dict[str | None, Any]()
-        for name in self.elements() if is_array else self.names():
-            is_full = len(sample) == (1 if is_array else _OUTLINE_FIELDS_MAX)
-            if is_full or self._outline_chars > limit:
-                self.skip()
+            return value[:1_000] if isinstance(value, str) else value
+        fields: dict[str, Any] = {}
+        for name in self.names():
+            if len(fields) == _SAMPLE_FIELDS_MAX or self._sample_chars > limit:
+                self._skip()
             else:
-                self._outline_chars += len(name or "") + _OUTLINE_FIELD_CHARS
-                sample[name] = self._sample(
-                    limit if is_array else (self._outline_chars + limit) // 2
-                )
-        return [*sample.values()] if is_array else sample
+                self._sample_chars += len(name) + _SAMPLE_FIELD_CHARS
+                fields[name] = self._sample((self._sample_chars + limit) // 2)
+        return fields
 
-    def _items(self, opening: str, closing: str) -> Iterator[None]:
-        """Stop before each item between two brackets; the caller reads it."""
-        self._expect(opening)
-        if self.peek() != closing:
-            yield
-            while self.peek() == ",":
-                self._expect(",")
-                yield
-        self._expect(closing, f"',' or {closing!r}")
+    def _skip(self) -> None:
+        if self.kind in (ARRAY, OBJECT):
+            for _ in self.elements() if self.kind == ARRAY else self.names():
+                self._skip()
+        else:
+            self._advance()
 
-    def _expect(self, character: str, expected: str = "") -> None:
-        if not self.peek():
-            raise ValueError("the file ends too early")
-        if self.peek() != character:
-            raise ValueError(f"expected {expected or repr(character)}")
-        self._advance(self._position + 1)
+    def _build(self, kind: str, content: Any) -> Any:
+        if kind == ARRAY:
+            starts = takewhile(lambda event: event[0] != "end_array", self._events)
+            return [self._build(*event) for event in starts]
+        if kind != OBJECT:
+            return float(content) if type(content) is Decimal else content
+        fields = {}
+        while (name := next(self._events)[1]) is not None:
+            if name in fields:
+                raise LayoutError(f"invalid JSON: the field {name!r:.60} occurs twice", self.line)
+            fields[name] = self._build(*next(self._events))
+        return fields
 
-    def _refill(self) -> bool:
-        pieces, size = [], 0
-        while size < self._chars_max and (piece := next(self._pieces, "")):
-            pieces.append(piece)
-            size += len(piece)
-        if pieces:
-            self._text, self._position = "".join([self._text[self._position :], *pieces]), 0
-        return bool(pieces)
+    def _advance(self) -> None:
+        self._value_chars = 0
+        self.kind, self._content = next(self._events)
 
-    def _advance(self, position: int) -> None:
-        self.line += self._text.count("\n", self._position, position)
-        self._position = position
+    def _parse(self, pieces: Iterable[str]) -> Iterator[tuple[str, Any]]:
+        events = ijson.sendable_list()
+        parser = ijson.basic_parse_coro(events, multiple_values=True)
+        try:
+            for chunk in self._chunks(pieces):
+                parser.send(chunk.encode())
+                yield from events
+                events.clear()
+            parser.close()
+        except (UnicodeDecodeError, InvalidOperation):
+            raise LayoutError("invalid JSON: an escape or exponent is invalid", self.line) from None
+        except ijson.JSONError as error:
+            (message,) = error.args  # bytes if the excerpt starts or ends within a character
+            message = message.decode(errors="ignore") if isinstance(message, bytes) else message
+            cause, *excerpt = message.splitlines()[:2]
+            near = "".join(f" near {text.strip()!r}" for text in excerpt if text.strip())
+            raise LayoutError(f"invalid JSON: {cause.rstrip('.')}{near}", self.line) from None
+        finally:
+            with suppress(ijson.JSONError):  # if the caller stops early, the text is incomplete
+                parser.close()
+        yield from events
+        yield END, None
+
+    def _chunks(self, pieces: Iterable[str]) -> Iterator[str]:
+        """A chunk has at most one line, because the parser does not count lines."""
+        recent = " "
+        for piece in pieces:
+            self.line += recent.endswith(("\n", "\r"))
+            for start in range(0, len(piece), _CHUNK_CHARS):
+                chunk = piece[start : start + _CHUNK_CHARS]
+                recent = recent[-16:] + chunk  # an escape may span two chunks
+                if "\\" in recent and _HALF_PAIR.search(recent, 1):
+                    raise LayoutError("invalid JSON: half of a surrogate pair", self.line)
+                if len(chunk) > _DIGITS_MAX and _LONG_NUMBER.search(chunk):
+                    raise LayoutError(f"invalid JSON: over {_DIGITS_MAX:,} digits", self.line)
+                if self._value_chars > self._chars_max:
+                    raise LayoutError(f"a value exceeds {self._chars_max:,} characters", self.line)
+                self._value_chars += len(chunk)
+                yield chunk

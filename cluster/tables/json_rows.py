@@ -2,61 +2,56 @@
 
 A file has one or more documents, such as the pages of an API. Its rows are the documents
 themselves, the elements of an array, or the values of a keyed object, whose keys are members.
-Where a file has a second plausible reading, an error names the options that decide.
+Where a file has a second plausible reading, an error lists the options that decide.
 """
 
 from __future__ import annotations
 
 import re
-import shlex
-from collections.abc import Iterator, Mapping
-from itertools import islice
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from cluster.tables.errors import LayoutError
+from cluster.tables.errors import LayoutError, answers_for
 from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized, not_among
 from cluster.tables.headers import NUMBER, ArrayHeader
-from cluster.tables.json_reader import JsonReader
-from cluster.tables.pages import ORIGIN_FIELDS, Origin, Page, Pages, add_pages
+from cluster.tables.json_reader import ARRAY, END, OBJECT, JsonReader
+from cluster.tables.pages import (
+    KEY_CHARS_MAX,
+    Origin,
+    Pages,
+    add_pages,
+    keep_field,
+    leaves,
+    origin_of,
+    page_of,
+)
 
 ROOT = "."
-_MEMBER = Field(("member",))  # the column that has the keys of a keyed object
-_ID = Field(("id",))
-_KEY_CHARS_MAX = 1_000
+_KEYS = ("--keys members", "--keys fields")
 _RESPONSE_FIELD = re.compile(
     r"(err(or)?|status|http)[_-]?(code|message|msg|description|status)?|errors|errno|code|message"
     r"|msg|detail|retry[_-]?after.*|(rate[_-]?)?limit|offset|count|(per[_-]?)?page"
     r"|total[_-]?(count|pages|results)",
     re.IGNORECASE,
 )
-_NO_NUMBER = re.compile(r"#?n/?a|nan|none|nil|undefined|unknown|-?inf(inity)?|[-?]+", re.IGNORECASE)
-_ROW_NUMBERS_MAX = 20  # an object with more numbers than this is unlikely to be one row
 _NOT_ARRAYS = "--header applies only to CSV and to rows that are JSON arrays"
-_Rows = Iterator[tuple[int, dict[str, Any]]]
+_Object = dict[str, Any]
+_Rows = Iterator[tuple[int, _Object]]
 
 
 class _Table(NamedTuple):
-    """An array of objects or arrays, or an object of objects.
-
-    `fitting` counts its sampled rows with the required fields. `is_alike` is whether its rows look
-    like rows whatever their fields are called.
-    """
+    """An array or object that may hold rows. `fitting` of the sampled ones have the fields."""
 
     key: str
-    is_keyed: bool = False
-    fitting: int = 0
-    is_alike: bool = True
-
-    def contains(self, other: _Table) -> bool:
-        return other.key != self.key and (self.key == ROOT or other.key.startswith(f"{self.key}."))
+    is_keyed: bool
+    fitting: int
 
 
 class JsonRows:
     """The rows under the dotted key `chosen`, or in the only plausible place.
 
     Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
-    `keys` and `header` are as in `Layout`.
-    `lists` has the file's pages of each list.
+    `keys` and `header` are as in `Layout`. `lists` has the file's pages of each list.
     """
 
     def __init__(
@@ -67,212 +62,194 @@ class JsonRows:
         header: list[str] | None,
     ) -> None:
         self.lists: dict[Origin, Pages] = {}
-        self._fields, self._keys, self._header = [*fields.values()], keys, header
-        self._arrays = ArrayHeader(self._fields, header)
+        self._chosen, self._keys, self._header = chosen, keys, header
+        self._arrays = ArrayHeader([*fields.values()], header)
         self._required = [field for field in fields.values() if field.required]
-        self._member = fields.get("member", _MEMBER)
+        self._member = fields.get("member", Field(("member",)))
         self._value = next((f.headers[0] for f in self._required if f is not self._member), "")
-        self._may_be_bare = self._fields[0].may_be_bare
+        self._may_be_bare = any(field.may_be_bare for field in fields.values())
         self._data = fields.get("data", Field(("data",)))
         headers = (normalized(name) for field in fields.values() for name in field.headers)
         self._dotted = [name for name in headers if "." in name and not name.startswith("groups.")]
-        self._chosen = chosen
-        self._key = ROOT if chosen is None else chosen
-        self._is_keyed = False if chosen is None else None  # None until the first object is seen
-        self._tables: list[_Table] = []
-        self._opening = ""
-        self._is_single = False  # whether the file is one object
-        self._other_reading = ""  # to suggest in an error
+        self._key = chosen or ROOT
+        self._is_keyed = False
+        self._first: _Object | None = None  # a sample of the first document, if it is an object
+        self._is_single = False  # whether that is the whole file
+        self._is_one_row = False  # whether one object was read as the file's only row
 
     def locate(self, reader: JsonReader) -> None:
-        """Infer from the first document where the rows are."""
-        self._opening = reader.peek()
-        if self._opening != "{":
+        """Decide from the first document where the rows are."""
+        if reader.kind != OBJECT:
             return
-        first = reader.outline()
-        self._is_single = not reader.peek()
-        self._tables = [*self._tables_in(first, keys_are_members=True)]
-        if self._chosen is None and (self._header or not self._fits(first)):
-            self._infer(first)
-        if self._key == ROOT and (page := Page(first)).origin().regions:
-            self.lists[page.origin()] = Pages(saved_at=page.summary().saved_at)
-
-    def _infer(self, first: dict[str, Any]) -> None:
-        """Look for rows with the required fields, then for a plain list, then for any rows."""
-        may_be_row = self._may_be_row(first)
-        may_be_keyed = self._is_single and not may_be_row
-        tables = [table for table in self._tables if may_be_keyed or not table.is_keyed]
-        grids = [_Table(key) for key, each in _leaves(first) if _is_grid(each)]
-        candidates = grids if self._header else _fitting(tables)
-        if not candidates and self._may_be_bare:
-            candidates = self._bare_lists(first)
-        if not candidates and (self._is_single or not may_be_row):
-            candidates = _outermost([table for table in tables if table.is_alike]) or grids
-        if not candidates:
-            self._infer_without_table(first, may_be_keyed=may_be_keyed)
-            return
-        if len(candidates) > 1:
-            raise LayoutError(f"has several sets of rows; {_choose(candidates)}")
-        (table,) = candidates
-        self._key, self._is_keyed = table.key, table.is_keyed
-        if grids and grids != [table]:
-            option = _option(grids[0].key)
-            self._other_reading = f"if the rows are the arrays, pass {option} or --header"
-
-    def _may_be_row(self, document: dict[str, Any]) -> bool:
-        """Whether it has a required field. Among several keyed rows, that is a member's name."""
-        if any(table.key == ROOT and table.fitting > 1 for table in self._tables):
-            return False
-        names = [*self._flattened(document)]
-        return any(field.matches(names) for field in self._required)
-
-    def _bare_lists(self, document: dict[str, Any]) -> list[_Table]:
-        """The list that is named after the field, such as `members`. Others are only suggested."""
-        keys = [key for key, each in _leaves(document) if _is_bare_list(each)]
-        if keys:
-            self._other_reading = f"if {keys[-1]!r:.60} is the list, pass {_option(keys[-1])}"
-        plural = f"{self._value}s"
-        return [_Table(plural)] if plural in keys else []
-
-    def _infer_without_table(self, first: dict[str, Any], *, may_be_keyed: bool) -> None:
-        """The document itself is either one row, or a value for each member."""
-        self._is_keyed = may_be_keyed and _is_keyed(first)
-        if may_be_keyed and not self._is_keyed and any(each.is_number for each in self._required):
-            self._infer_despite_text(first)
-        if sizes := {name: len(each) for name, each in first.items() if isinstance(each, dict)}:
-            self._other_reading = _as_members(max(sizes, key=sizes.__getitem__))
-
-    def _infer_despite_text(self, first: dict[str, Any]) -> None:
-        """Text among numbers is either an invalid score, or the member of a single row."""
-        others = {key: each for key, each in first.items() if not isinstance(each, str)}
-        texts = [v for v in first.values() if isinstance(v, str) and not NUMBER.fullmatch(v)]
-        if texts and all(isinstance(each, int | float | None) for each in others.values()):
-            self._is_keyed = len(others) > _ROW_NUMBERS_MAX or all(map(_NO_NUMBER.fullmatch, texts))
-            self._other_reading = f"{_as_members(ROOT)}, but {texts[0]!r:.60} is not a number"
+        first = self._first = reader.sample()
+        self._is_single = reader.kind == END
+        if self._chosen is not None:
+            self._is_keyed = self._lacks_member(first)
+        elif self._header or not self._fits(first):
+            self._choose_table(first)
+        if self._keys is not None:
+            self._is_keyed = self._keys == "members"
+        if self._key == ROOT and (origin := origin_of(first)).regions:
+            self.lists[origin] = Pages(saved_at=page_of(first, ROOT, 0).saved_at)
 
     def require_fields(self, reader: JsonReader) -> None:
         """Raise LayoutError if there are rows, but none has one of the required fields."""
         unseen, first = self._required, None
         for _, row in self.read(reader):
-            first, names = first or row, [*row]
-            if not (unseen := [field for field in unseen if not field.matches(names)]):
+            first = first or row
+            unseen = [field for field in unseen if not field.matches([*row])]
+            if not unseen:
                 return
-        if first is not None:
-            names = [name for name, _ in _leaves(first)]
-            cause = f"no row has a field {not_among(unseen, names)}"
-            if self._other_reading:
-                raise LayoutError(f"{cause}; {self._other_reading}")
+        if first is None:
+            return
+        names = [name for name, _ in leaves(first)]
+        cause = f"no row has a field {not_among(unseen, names)}"
+        if not self._is_one_row:
             raise LayoutError(cause, names=names)
+        keys = [self._within(key) for key, each in first.items() if isinstance(each, dict | list)]
+        options = (*answers_for("--json-key", keys[:NAMES_SHOWN_MAX]), _KEYS[0])
+        raise LayoutError(f"{cause}; if this object is not a row, pass {' or '.join(options)}")
 
     def read(self, reader: JsonReader) -> _Rows:
         """Yield each row with its line. Selected nested fields have dotted names."""
         if self._key != ROOT:
             self.lists = {}  # `require_fields` has read some pages already
-        while reader.peek():
-            for line, row in self._rows_under(reader, "", Page({})):
+        while reader.kind != END:
+            rows = self._rows(reader) if self._key == ROOT else self._pages(reader)
+            for line, row in rows:
                 yield line, self._flattened(row)
 
-    def _rows_under(self, reader: JsonReader, path: str, page: Page) -> _Rows:
-        """Search the next value for the rows. `path` is its key, with a dot after each name.
+    def _lacks_member(self, first: _Object) -> bool:
+        """Whether the chosen object is keyed by member, instead of being one row."""
+        prefix = "" if self._key == ROOT else f"{self._key}."
+        row = next((each for path, each in _objects(first) if path == prefix), {})
+        return not self._member.matches([*self._flattened(row)])
 
-        `page` collects the rows and fields of the outermost object.
-        """
-        opening, line, has_rows = reader.peek(), reader.line, True
-        target = "" if self._key == ROOT else f"{self._key}."
-        if path == target and (opening in ("[", "{") or not path):
-            is_array = opening == "[" and (bool(path) or self._opening == "[")
-            rows = self._rows_of(reader, is_array=is_array)
-            yield from page.counted(rows) if path else rows
-        elif opening == "[":
+    def _choose_table(self, first: _Object) -> None:
+        """Prefer the tables whose rows have the required fields."""
+        tables = [*self._tables(first)]
+        names = [*self._flattened(first)]
+        may_be_row = any(field.matches(names) for field in self._required)
+        if any(table.key == ROOT and table.fitting > 1 for table in tables):
+            may_be_row = False  # a member is called like a field
+        may_be_keyed = self._is_single and not may_be_row
+        tables = [table for table in tables if may_be_keyed or not table.is_keyed]
+        if any(table.fitting and not table.is_keyed for table in tables):
+            # Next to an array of rows, a single object with the same fields is metadata.
+            tables = [table for table in tables if table.fitting > (1 if table.is_keyed else 0)]
+        elif any(table.fitting for table in tables):
+            tables = [table for table in tables if table.fitting or table.is_keyed]
+        elif may_be_row and not self._is_single:
+            tables = []
+        else:  # the rows lack a field; what keyed rows contain is no alternative
+            outer = tuple("" if t.key == ROOT else f"{t.key}." for t in tables if t.is_keyed)
+            tables = [t for t in tables if t.key == ROOT or not t.key.startswith(outer)]
+        if len(tables) > 1:
+            raise _undecided("has several sets of rows", [table.key for table in tables])
+        if tables:
+            self._key, self._is_keyed, _ = tables[0]
+        elif may_be_keyed and "id" not in first:
+            kinds = {type(value) for value in first.values() if value is not None}
+            self._is_keyed = kinds <= {int, float} or kinds == {str}
+
+    def _tables(self, document: _Object, *, keys_are_members: bool = True) -> Iterator[_Table]:
+        """Each table comes before those that it contains."""
+        for path, value in _objects(document):
+            if all(isinstance(child, dict | None) for child in value.values()):
+                rows = [_with_key(k, v) if keys_are_members else v for k, v in value.items() if v]
+                fitting = sum(map(self._fits, rows))
+                first, *others = [*filter(None, value.values())] or [{}]
+                if fitting or (others and not first.keys().isdisjoint(others[0])):
+                    yield _Table(path[:-1] or ROOT, True, 0 if self._header else fitting)
+            for name, child in value.items():
+                if not isinstance(child, list):
+                    continue
+                if child and isinstance(child[0], dict):
+                    yield _Table(path + name, False, not self._header and self._fits(child[0]))
+                elif child and isinstance(child[0], list):
+                    yield _Table(path + name, False, bool(self._header))
+                elif self._may_be_bare and path + name == f"{self._value}s":
+                    yield _Table(name, False, keys_are_members)
+
+    def _pages(self, reader: JsonReader) -> _Rows:
+        """Read a page, or an array of them, and add it to its list."""
+        if reader.kind == ARRAY:
             for _ in reader.elements():
-                yield from self._rows_under(reader, path, page)
-        elif opening == "{":
-            has_rows, page = False, page if path else Page({})
+                yield from self._pages(reader)
+            return
+        fields: _Object = {}
+        count = 0
+        for row in self._rows_under(reader, "", fields):
+            count += 1
+            yield row
+        add_pages(self.lists, origin_of(fields), page_of(fields, self._key, count))
+
+    def _rows_under(self, reader: JsonReader, path: str, fields: _Object) -> _Rows:
+        """Search the next value, whose key is `path` without its last dot. Fills `fields`."""
+        line, target = reader.line, f"{self._key}."
+        has_rows = True
+        if path == target and reader.kind in (ARRAY, OBJECT):
+            yield from self._rows(reader)
+        elif reader.kind == ARRAY:
+            for _ in reader.elements():
+                yield from self._rows_under(reader, path, fields)
+        elif reader.kind == OBJECT:
+            has_rows = False
             for name in reader.names():
                 if target.startswith(f"{path}{name}."):
                     has_rows = True
-                    yield from self._rows_under(reader, f"{path}{name}.", page)
-                elif name in ORIGIN_FIELDS:
-                    page.fields[name] = reader.outline()
+                    yield from self._rows_under(reader, f"{path}{name}.", fields)
                 else:
-                    for leaf in _leaves({name: reader.outline()}, path):
-                        page.add_field(path, *leaf)
-            if not path:
-                add_pages(self.lists, page.origin(), page.summary())
+                    keep_field(fields, path + name, reader.sample())
         else:
             has_rows = reader.value() is None
         if not has_rows:
-            remedy = "remove it if it is not a page of rows"
-            if self._chosen is not None and all(t.key != self._key for t in self._tables):
-                remedy = _choose(self._tables)
-            raise LayoutError(f"the value has no rows under {self._key!r:.60}; {remedy}", line)
+            cause = f"the value has no rows under {self._key!r:.60}"
+            keys = [table.key for table in self._tables(self._first or {})]
+            if keys and self._chosen is not None and self._key not in keys:
+                raise _undecided(cause, keys, line)
+            raise LayoutError(f"{cause}; remove it if it is not a page of rows", line)
 
-    def _rows_of(self, reader: JsonReader, *, is_array: bool) -> _Rows:
-        if is_array:
+    def _rows(self, reader: JsonReader) -> _Rows:
+        """Read an array of rows, a keyed object, or one row."""
+        if reader.kind == ARRAY and (self._key != ROOT or self._first is None):
             for _ in reader.elements():
-                if reader.peek() == "[":
-                    yield from self._array_row(reader)
-                elif self._may_be_bare and reader.peek() != "{":
-                    yield reader.line, {self._value: reader.value()}
+                line, value = reader.line, reader.value()
+                if isinstance(value, list):
+                    if (row := self._arrays.row(value, line)) is not None:
+                        yield line, row
+                elif self._may_be_bare and not isinstance(value, dict):
+                    yield line, {self._value: value}
                 else:
-                    yield self._row(reader)
-            return
-        if self._header:
+                    yield line, self._checked(value, line)
+        elif self._header:
             raise LayoutError(_NOT_ARRAYS)
-        if self._keys is not None:
-            self._is_keyed = self._keys == "members"
-        elif self._is_keyed is None and reader.peek() == "{":
-            self._is_keyed = not self._member.matches([*self._flattened(reader.preview() or {})])
-        if self._is_keyed:
+        elif reader.kind == OBJECT and self._is_keyed:
             yield from self._keyed_rows(reader)
-            return
-        line, row = self._row(reader)
-        if self._is_single and self._keys is None:
-            self._check_lone_row(row)
-        yield line, row
-
-    def _array_row(self, reader: JsonReader) -> _Rows:
-        line, cells = reader.line, reader.value()
-        try:
-            row = self._arrays.row(cells)
-        except LayoutError as error:
-            raise LayoutError(str(error), line, error.names) from None
-        if row is not None:
+        else:
+            line, value = reader.line, reader.value()
+            row = self._checked(value, line)
+            self._is_one_row = self._is_single
+            if self._is_single and not self._keys and self._fits(row) and _has_only_numbers(row):
+                cause = "the keys of an object of numbers may be members, or the fields of one row"
+                raise LayoutError(f"{cause}; pass {' or '.join(_KEYS)}", line, answers=_KEYS)
             yield line, row
 
-    def _row(self, reader: JsonReader) -> tuple[int, dict[str, Any]]:
-        reader.peek()
-        line, row = reader.line, reader.value()
+    def _checked(self, row: object, line: int) -> _Object:
+        """Reject a row that contains rows, such as a club with its members."""
         if not isinstance(row, dict):
             raise LayoutError("not a JSON object; expected one object per row", line)
         if self._header:
             raise LayoutError(_NOT_ARRAYS, line)
-        if self._chosen is None and not {list, dict}.isdisjoint(map(type, row.values())):
-            self._check_inner_rows(row, line)
-        return line, row
-
-    def _check_lone_row(self, row: dict[str, Any]) -> None:
-        """Counts by word have the fields of a row if `member` and `score` are among the words."""
-        self._other_reading = self._other_reading or _as_members(self._key)
-        has_only_numbers = all(each is None or NUMBER.fullmatch(str(each)) for each in row.values())
-        if has_only_numbers and self._fits(row):
-            raise LayoutError(
-                "an object of numbers has two readings; pass --keys members if its keys are the"
-                " members, or --keys fields if it is one row"
-            )
-
-    def _check_inner_rows(self, row: dict[str, Any], line: int) -> None:
-        """A club with a list of members has the fields of a row too."""
-        for table in self._tables_in(row, keys_are_members=False):
-            if not table.fitting or table.key == ROOT:
-                continue
-            is_row, name = self._fits(row), table.key.partition(".")[0]
-            if is_row and (name == "data" or self._data.matches([name])):
-                continue
-            inner = table.key if self._key == ROOT else f"{self._key}.{table.key}"
-            cause = f"rows under {table.key!r:.60}; pass {_option(inner)} to import those"
-            outer = f"{_option(self._key)} to import the outer objects"
-            raise LayoutError(f"the object has {cause}, or {outer}", line)
+        if self._chosen is not None or {list, dict}.isdisjoint(map(type, row.values())):
+            return row
+        for table in self._tables(row, keys_are_members=False):
+            name = table.key.partition(".")[0]
+            is_data = (name == "data" or self._data.matches([name])) and self._fits(row)
+            if table.fitting and table.key != ROOT and not is_data:
+                keys = [self._within(table.key), self._key]
+                raise _undecided("the object may be a row, or contain rows", keys, line)
+        return row
 
     def _keyed_rows(self, reader: JsonReader) -> _Rows:
         kinds = set()
@@ -284,31 +261,20 @@ class JsonRows:
                 cause = f"{key!r:.60} is not a member's row like the others"
                 raise LayoutError(f"{cause}; remove it, or select the rows with --json-key", line)
             if self._keys is None and _RESPONSE_FIELD.fullmatch(key):
-                cause = f"{key!r:.60} may be a member, or a field of a saved response"
+                cause = f"{key!r:.60} may be a member, or a field of a saved response or error"
                 remedy = "check the file, and pass --keys members if it is a member"
-                raise LayoutError(f"{cause} or error; {remedy}", line)
+                raise LayoutError(f"{cause}; {remedy}", line, answers=_KEYS)
             yield line, _with_key(key, value if isinstance(value, dict) else {self._value: value})
 
-    def _tables_in(
-        self, value: dict[str, Any], path: str = "", *, keys_are_members: bool
-    ) -> Iterator[_Table]:
-        if value and all(isinstance(child, dict | None) for child in value.values()):
-            rows = (_with_key(k, v) if keys_are_members else v for k, v in value.items() if v)
-            pair = [*islice(filter(None, value.values()), 2)]
-            is_alike = len(pair) == 2 and not pair[0].keys().isdisjoint(pair[1])
-            yield _Table(path[:-1] or ROOT, True, sum(map(self._fits, rows)), is_alike)
-        for name, child in value.items():
-            if isinstance(child, dict):
-                inner = f"{path}{name}."[:_KEY_CHARS_MAX]
-                yield from self._tables_in(child, inner, keys_are_members=keys_are_members)
-            elif isinstance(child, list) and child and isinstance(child[0], dict):
-                yield _Table(path + name, fitting=self._fits(child[0]))
+    def _within(self, key: str) -> str:
+        """The `--json-key` of a field of the rows."""
+        return key if self._key == ROOT else f"{self._key}.{key}"
 
-    def _fits(self, row: dict[str, Any]) -> bool:
+    def _fits(self, row: _Object) -> bool:
         names = [*self._flattened(row)]
         return all(field.matches(names) for field in self._required)
 
-    def _flattened(self, row: dict[str, Any]) -> dict[str, Any]:
+    def _flattened(self, row: _Object) -> _Object:
         """Add the selected nested fields, and the API's nested `groups` and score columns."""
         row = dict(self._nested(row, "")) | row if self._dotted else dict(row)
         if isinstance(row.get("groups", ""), dict | None):
@@ -318,7 +284,7 @@ class JsonRows:
             row.update(row.pop("score"))
         return row
 
-    def _nested(self, value: dict[str, Any], path: str) -> Iterator[tuple[str, Any]]:
+    def _nested(self, value: _Object, path: str) -> Iterator[tuple[str, Any]]:
         for name, child in value.items():
             yield path + name, child
             if isinstance(child, dict):
@@ -327,62 +293,23 @@ class JsonRows:
                     yield from self._nested(child, f"{path}{name}.")
 
 
-def _fitting(tables: list[_Table]) -> list[_Table]:
-    """Beside an array that fits, a single object with the same fields is metadata."""
-    has_array = any(table.fitting and not table.is_keyed for table in tables)
-    fitting = [t for t in tables if t.fitting > (1 if has_array and t.is_keyed else 0)]
-    if len(fitting) == 1 and not has_array:  # it may be a detail of one row, such as its pets
-        return [t for t in tables if t.is_alike and t.contains(fitting[0])] + fitting
-    return fitting
+def _objects(value: _Object, path: str = "") -> Iterator[tuple[str, _Object]]:
+    """Yield an object and those nested in it. A path has a dot after each name."""
+    yield path, value
+    for name, child in value.items():
+        if isinstance(child, dict):
+            yield from _objects(child, f"{path}{name}."[:KEY_CHARS_MAX])
 
 
-def _outermost(tables: list[_Table]) -> list[_Table]:
-    """`tables` has each one directly before those that it contains."""
-    outer = tables[:1]
-    for table in tables[1:]:
-        if not outer[-1].contains(table):
-            outer.append(table)
-    return outer
+def _has_only_numbers(row: _Object) -> bool:
+    return all(each is None or NUMBER.fullmatch(str(each)) for each in row.values())
 
 
-def _is_keyed(document: dict[str, Any]) -> bool:
-    """Whether the values are all numbers, all text or all objects, unlike those of one row."""
-    kinds = {type(value) for value in document.values() if value is not None}
-    return (kinds <= {int, float} or kinds in ({str}, {dict})) and not _ID.matches([*document])
-
-
-def _with_key(key: str, row: dict[str, Any]) -> dict[str, Any]:
+def _with_key(key: str, row: _Object) -> _Object:
     """The key is the member, unless the row names one."""
     return row if "member" in map(str.casefold, row) else {"member": key} | row
 
 
-def _leaves(value: dict[str, Any], path: str = "") -> Iterator[tuple[str, Any]]:
-    for name, child in value.items():
-        if isinstance(child, dict):
-            yield from _leaves(child, f"{path}{name}."[:_KEY_CHARS_MAX])
-        else:
-            yield path + name, child
-
-
-def _is_grid(value: object) -> bool:
-    """Whether this is an array of arrays."""
-    return isinstance(value, list) and bool(value) and isinstance(value[0], list)
-
-
-def _is_bare_list(value: object) -> bool:
-    return isinstance(value, list) and dict not in map(type, value)
-
-
-def _as_members(key: str) -> str:
-    keys = "the outermost keys" if key == ROOT else f"the keys of {key!r:.60}"
-    return f"if {keys} are the members, pass {_option(key)} --keys members"
-
-
-def _option(key: str) -> str:
-    key = key[:_KEY_CHARS_MAX]
-    return f"--json-key {shlex.quote(key) if key.isprintable() else repr(key)}"
-
-
-def _choose(tables: list[_Table]) -> str:
-    keys = ", ".join(f"{table.key!r:.60}" for table in tables[:NAMES_SHOWN_MAX])
-    return f"select one with --json-key ({keys or 'none found'})"
+def _undecided(cause: str, keys: Sequence[str], line: int = 0) -> LayoutError:
+    answers = answers_for("--json-key", keys[:NAMES_SHOWN_MAX])
+    return LayoutError(f"{cause}; pass {' or '.join(answers)}", line, answers=answers)

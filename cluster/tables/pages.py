@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import math
 import re
-from collections import Counter
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
-from itertools import islice
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-ORIGIN_FIELDS = ("as_of", "max_lag_ms", "origin", "board", "window", "group", "member")
+KEY_CHARS_MAX = 1_000
+_ORIGIN_FIELDS = ("as_of", "max_lag_ms", "origin", "board", "window", "group", "member")
 _CURSOR = re.compile(
     r"(^|\.)(next_?(page)?_?(cursor|token|ur[il]|link|offset|\.href)?|has_?(more|next)_?(pages?)?"
     r"|continuation_?token)$",
     re.IGNORECASE,
 )
 _TOTAL = re.compile(
-    r"(_?(meta|pag)\w*\.)*total_?(count|results|items|rows|records|entries|elements|size)?",
-    re.IGNORECASE,
+    r"(^|\.)total_?(count|results|items|rows|records|entries|elements|size)?$", re.IGNORECASE
 )
+_PAGINATION = re.compile(r"(^|(?<=\.))_?(meta|pag)\w*\.", re.IGNORECASE)
 _COUNT = re.compile(r"[0-9]{1,18}")
-_SUMS_MAX = 100  # columns
-_Row = tuple[int, dict[str, Any]]  # with its line
 
 
 class Origin(NamedTuple):
@@ -38,12 +33,10 @@ class Origin(NamedTuple):
     ring: str = ""
 
 
-@dataclass(slots=True)
-class Pages:
+class Pages(NamedTuple):
     """What has been read of one list.
 
     total: the largest number of rows that a page announces.
-    sums: of the numbers in each column, because a `total` may be one of them instead.
     cursor: the field by which every page announces another, or "" if one of them does not.
     is_ended: whether a page says that it is the last.
     saved_at: the latest time in `as_of`.
@@ -51,87 +44,72 @@ class Pages:
 
     rows: int = 0
     total: int = 0
-    sums: Counter[str] = field(default_factory=Counter)
     cursor: str = ""
     is_ended: bool = False
     saved_at: str = ""
 
-    def __add__(self, other: Pages) -> Pages:
-        """The pages of both."""
-        sums = self.sums.copy()
-        sums.update(other.sums)
-        return Pages(
-            self.rows + other.rows,
-            max(self.total, other.total),
-            Counter(dict(islice(sums.items(), _SUMS_MAX))),
-            other.cursor and self.cursor,
-            self.is_ended or other.is_ended,
-            max(self.saved_at, other.saved_at),
-        )
-
     def gap(self) -> str:
-        """Why the list has further pages, or ""."""
+        """Why the list may have further pages, or ""."""
         if self.cursor:
             return f"{self.cursor!r:.60} announces another page"
-        if self.is_ended or self.total <= self.rows or _is_sum(self.total, self.sums):
+        if self.is_ended or self.total <= self.rows:
             return ""
         return f"it has {self.rows:,} of a total of {self.total:,} rows"
 
 
-class Page:
-    """Collects the rows and other `fields` of one response, which may come in any order."""
+def keep_field(fields: dict[str, Any], name: str, value: Any) -> None:
+    """Collect a field next to a page's rows, if it has an origin, a cursor or a total."""
+    if name in _ORIGIN_FIELDS:
+        fields[name] = value
+    else:
+        nested = leaves({name: value})
+        fields.update((k, leaf) for k, leaf in nested if _CURSOR.search(k) or _TOTAL.search(k))
 
-    def __init__(self, fields: dict[str, Any]) -> None:
-        self.fields = fields
-        self._rows = self._total = 0
-        self._sums = Counter[str]()
 
-    def counted(self, rows: Iterable[_Row]) -> Iterator[_Row]:
-        """Yield the rows, while counting them and adding up their numbers."""
-        for line, row in rows:
-            self._rows += 1
-            self._add_numbers(row)
-            yield line, row
+def origin_of(fields: dict[str, Any]) -> Origin:
+    """The list of a page. Responses about counters name no board or window."""
+    if "max_lag_ms" not in fields or not isinstance(fields.get("as_of"), dict):
+        return Origin()
+    board, window = str(fields.get("board", "counters")), str(fields.get("window", "all"))
+    subset = f"{fields.get('group')} {fields.get('member')}"
+    return Origin(
+        frozenset(fields["as_of"]), board, window, subset, str(fields.get("origin") or "")
+    )
 
-    def _add_numbers(self, row: dict[str, Any]) -> None:
-        for name, value in row.items():
-            is_number = type(value) in (int, float) and abs(value) < 2**63
-            is_digits = isinstance(value, str) and _COUNT.fullmatch(value)
-            if (is_number or is_digits) and (name in self._sums or len(self._sums) < _SUMS_MAX):
-                self._sums[name] += int(value) if is_digits else value
 
-    def add_field(self, path: str, name: str, value: Any) -> None:
-        """Keep a cursor or total. The dotted `name` starts with `path`, which leads to the rows."""
-        if _CURSOR.search(name):
-            self.fields[name] = value
-        elif _TOTAL.fullmatch(name.removeprefix(path)) and _COUNT.fullmatch(str(value)):
-            self._total = max(self._total, int(value))
-
-    def origin(self) -> Origin:
-        """Read ORIGIN_FIELDS. Responses about counters name no board or window."""
-        fields = self.fields
-        if "max_lag_ms" not in fields or not isinstance(fields.get("as_of"), dict):
-            return Origin()
-        board, window = str(fields.get("board", "counters")), str(fields.get("window", "all"))
-        subset = f"{fields.get('group')} {fields.get('member')}"
-        ring = str(fields.get("origin") or "")
-        return Origin(frozenset(fields["as_of"]), board, window, subset, ring)
-
-    def summary(self) -> Pages:
-        """A false `has_more` overrules a cursor, and an empty cursor overrules a total."""
-        cursors = {name: value for name, value in self.fields.items() if _CURSOR.search(name)}
-        is_last = any(value is False for value in cursors.values())
-        cursor = next((name for name, value in cursors.items() if value and not is_last), "")
-        total = 0 if _is_sum(self._total, self._sums) else self._total
-        times = self.fields["as_of"].values() if self.origin().regions else ()
-        saved_at = max((str(time or "") for time in times), default="")
-        return Pages(self._rows, total, self._sums, cursor, bool(cursors) and not cursor, saved_at)
+def page_of(fields: dict[str, Any], key: str, rows: int) -> Pages:
+    """Describe a page that has `rows` under `key`. A false `has_more` overrules a cursor."""
+    cursors = {name: value for name, value in fields.items() if _CURSOR.search(name)}
+    is_last = any(value is False for value in cursors.values())
+    cursor = next((name for name, value in cursors.items() if value and not is_last), "")
+    total = 0
+    for name, value in fields.items():
+        parent = _PAGINATION.sub("", name).rpartition(".")[0]
+        is_about_rows = not parent or _PAGINATION.sub("", key).startswith(f"{parent}.")
+        if is_about_rows and _TOTAL.search(name) and _COUNT.fullmatch(str(value)):
+            total = max(total, int(value))
+    times = fields["as_of"].values() if origin_of(fields).regions else ()
+    saved_at = max((str(time or "") for time in times), default="")
+    return Pages(rows, total, cursor, bool(cursors) and not cursor, saved_at)
 
 
 def add_pages(lists: dict[Origin, Pages], origin: Origin, pages: Pages) -> None:
     """Add pages to those of their list."""
-    lists[origin] = lists[origin] + pages if origin in lists else pages
+    if earlier := lists.get(origin):
+        pages = Pages(
+            earlier.rows + pages.rows,
+            max(earlier.total, pages.total),
+            pages.cursor and earlier.cursor,
+            earlier.is_ended or pages.is_ended,
+            max(earlier.saved_at, pages.saved_at),
+        )
+    lists[origin] = pages
 
 
-def _is_sum(total: int, sums: Counter[str]) -> bool:
-    return any(math.isclose(total, each) for each in sums.values())
+def leaves(value: dict[str, Any], path: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the dotted name and value of each nested field that is not an object."""
+    for name, child in value.items():
+        if isinstance(child, dict):
+            yield from leaves(child, f"{path}{name}."[:KEY_CHARS_MAX])
+        else:
+            yield path + name, child

@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 import csv
 import gzip
-import json
 import re
 import shlex
 import sys
@@ -184,9 +183,11 @@ class Records:
             head = _head(pieces)
             start = "".join(head).lstrip()
             has_json_suffix = _JSON_SUFFIXES & set(map(str.lower, self.path.suffixes))
+            if not start and not any(map(str.strip, pieces)):
+                return
             if _JSON_ARRAY.match(start) or start.startswith("{") or has_json_suffix:
                 yield from self._json_records()
-            elif start or any(map(str.strip, pieces)):
+            else:
                 yield from self._csv_records(head, pieces)
         except (OSError, EOFError, zlib.error, UnicodeError) as error:
             reason = getattr(error, "strerror", None) or error
@@ -264,13 +265,10 @@ class Records:
     @contextmanager
     def _json_reader(self) -> Iterator[JsonReader]:
         with closing(self._pieces()) as pieces:
-            reader = JsonReader(pieces, _DECODER, ROW_CHARS_MAX)
             try:
-                yield reader
-            except UnicodeError:
-                raise
-            except (ValueError, RecursionError) as error:
-                raise self._error(reader.line, f"invalid JSON: {error}") from None
+                yield JsonReader(pieces, ROW_CHARS_MAX)
+            except RecursionError:
+                raise LayoutError("invalid JSON: values are nested too deeply") from None
 
     def _json_records(self) -> Iterator[Record]:
         rows = JsonRows(self.fields, self._layout.json_key, self._layout.keys, self._given_names())
@@ -602,13 +600,3 @@ def _may_be_spaced(lines: list[str]) -> bool:
     """Whether the first line, and most of all lines, have no delimiter other than spaces."""
     is_plain = [not _SEPARATOR.search(line) for line in lines if line.strip()]
     return any(is_plain[:1]) and 2 * sum(is_plain) > len(is_plain)
-
-
-def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    document = dict(pairs)
-    if len(document) < len(pairs):
-        raise ValueError("a field occurs twice")
-    return document
-
-
-_DECODER = json.JSONDecoder(object_pairs_hook=_unique_keys)

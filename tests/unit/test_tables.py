@@ -301,7 +301,7 @@ def test_json_array_may_be_one_long_line(tmp_path):
 def test_json_row_that_contains_rows_needs_an_option(tmp_path):
     row = {"player_id": "ann", "score": 5, "rivals": [{"player_id": "bob", "score": 3}]}
     content = json.dumps(row).encode()
-    with pytest.raises(InputError, match=r"in:1: .*--json-key rivals.*--json-key \. "):
+    with pytest.raises(InputError, match=r"in:1: .*--json-key rivals.*--json-key \.$"):
         read(tmp_path, content)
     assert read(tmp_path, content, json_key=".") == [("ann", 5)]
     assert read(tmp_path, content, json_key="rivals") == [("bob", 3)]
@@ -312,8 +312,8 @@ def test_json_row_that_contains_rows_needs_an_option(tmp_path):
 @pytest.mark.parametrize(
     "text",
     [
-        *('{"rows": [ROW,\n' + end for end in ("", "]}", "ROW]", "ROW],}", "1]}", 'ROW], "n"}')),
-        *("ROW\n" + end for end in ('{"player_id": "b"\nROW', "x", "[ROW]")),
+        *('{"rows": [ROW,\n' + end for end in (" ", "]}", "ROW]", "ROW],}", "1]}", 'ROW], "n"}')),
+        *("ROW\n" + end for end in ('{"player_id": "b" ROW', "x", "[ROW]")),
     ],
 )
 def test_invalid_json_objects_name_their_line(tmp_path, text):
@@ -504,14 +504,14 @@ def test_number_as_the_header_of_scores_needs_an_option(tmp_path):
 
 def test_rows_within_one_member_are_not_chosen_silently(tmp_path):
     text = json.dumps({"ann": {"xp": 1, "pets": {"cat": {"score": 3}}}, "bob": {"xp": 2}})
-    with pytest.raises(InputError, match=r"--json-key \('\.', 'ann\.pets'\)"):
+    with pytest.raises(InputError, match=r"--json-key \. or --json-key ann\.pets"):
         read_members(tmp_path, text)
 
 
 def test_large_set_of_rows_does_not_hide_the_next(tmp_path):
     user = {"score": 1} | {f"a{i}": {f"b{j}": j for j in range(30)} for i in range(30)}
     text = json.dumps({"g1": {f"u{n}": user for n in range(400)}, "g2": {"ann": {"score": 5}}})
-    with pytest.raises(InputError, match=r"--json-key \('g1', 'g2'\)"):
+    with pytest.raises(InputError, match="--json-key g1 or --json-key g2"):
         read_members(tmp_path, text)
     assert read_members(tmp_path, text, json_key="g2") == [("ann", 5)]
 
@@ -553,10 +553,17 @@ def test_keys_of_an_api_response_need_an_option(tmp_path, document):
     assert read_members(tmp_path, json.dumps(document), keys="members") == [*document.items()]
 
 
+def test_header_option_selects_the_arrays(tmp_path):
+    text = '{"columns": [{"name": "path"}], "rows": [["/a", 68]]}'
+    with pytest.raises(InputError, match="--json-key columns or --json-key rows"):
+        read_members(tmp_path, text)
+    assert read_members(tmp_path, text, header="member,score") == [("/a", 68)]
+
+
 def test_array_and_summary_need_an_option(tmp_path):
     summary = {"best": {"score": 5}, "mean": {"score": 5}}
     text = json.dumps({"summary": summary, "rows": [{"member": "ann", "score": 5}]})
-    with pytest.raises(InputError, match="'summary', 'rows'"):
+    with pytest.raises(InputError, match="--json-key rows or --json-key summary"):
         read_members(tmp_path, text)
     assert read_members(tmp_path, text, json_key="rows") == [("ann", 5)]
 
@@ -566,7 +573,6 @@ def test_array_and_summary_need_an_option(tmp_path):
     [
         ('{"rows": [["/a", "68"], ["/b", "7"]]}', "member,score"),
         ('{"data": {"rows": [[68, "/a"]]}}\n{"data": {"rows": [[7, "/b"]]}}', "score,member"),
-        ('{"columns": [{"name": "path"}], "rows": [["/a", 68], ["/b", 7]]}', "member,score"),
         ("     68 /a\n      7 /b\n", "score,member"),
     ],
 )
@@ -618,3 +624,34 @@ def test_doubt_is_an_error_until_an_option_decides(tmp_path, text, option, answe
     with pytest.raises(InputError, match=f"--{option.replace('_', '-')}"):
         read_members(tmp_path, text)
     assert read_members(tmp_path, text, **{option: answer}) == rows
+
+
+@pytest.mark.parametrize(
+    "value",
+    [r'"a\ud83d"', r'"\uD83D\u0041"', r'"\\\ud83d\n"', r'"\udc00"', "9" * 5_000, "1e" + "9" * 20],
+    ids=lambda value: value[:16],
+)
+def test_json_value_that_the_parser_would_alter_is_rejected(tmp_path, value):
+    for padding in (0, *range(2**14 - 24, 2**14 - 10)):  # also across two chunks
+        with pytest.raises(InputError, match="in:2: invalid JSON"):
+            read_members(tmp_path, f'{ANN}\n{" " * padding}{{"member": {value}, "score": 1}}')
+
+
+@pytest.mark.parametrize("member", ["\N{TROPHY}", r"\ud83c", str(2**64 - 1)])
+def test_json_members_are_exact(tmp_path, member):
+    row = json.dumps({"member": int(member) if member.isdecimal() else member, "score": 0.1})
+    for padding in range(2**14 - 32, 2**14 - 10):
+        assert read_members(tmp_path, " " * padding + row, keys="fields") == [(member, 0.1)]
+
+
+@pytest.mark.parametrize("start", ["[", '{"total": 1, "rows": ['])
+@pytest.mark.slow
+def test_json_memory_does_not_grow_with_the_rows(tmp_path, start):
+    row = json.dumps({"player_id": "ann", "score": 5, "note": "x" * 2_000})
+    (tmp_path / "in").write_text(start + ",".join([row] * 10_000) + "]" + "}" * (start != "["))
+    tracemalloc.start()
+    try:
+        assert sum(1 for _ in Table(tmp_path / "in", FIELDS, Conventions()).records) == 10_000
+        assert tracemalloc.get_traced_memory()[1] < 8 * 2**20
+    finally:
+        tracemalloc.stop()

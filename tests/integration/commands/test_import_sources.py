@@ -402,9 +402,9 @@ async def test_every_source_feeds_every_target(agent, cli, servers, saved, name,
 
 @pytest.mark.parametrize("value", ['"n/a"', "NaN", "-Infinity", "1.5"])
 async def test_invalid_count_is_named(cli, saved, value):
-    for text in ('{"a": 1, "b": %s}', '[{"name": "b", "value": %s}]', "name,value\nb,%s\na,1\n"):
+    for text in ('{"b": %s}', '[{"name": "b", "value": %s}]', "name,value\nb,%s\na,1\n"):
         error = await cli.fails("counters", "import", saved(text % value))
         assert value.strip('"') in error
         assert "member" not in error
         assert "decimals" not in error
-    assert "'many'" in await cli.fails("counters", "import", saved('{"a": 1, "b": "many"}'))
+    assert "--keys" in await cli.fails("counters", "import", saved('{"a": 1, "b": "many"}'))
