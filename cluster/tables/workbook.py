@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import shlex
+import re
 import warnings
 import zlib
 from collections.abc import Generator, Iterator
@@ -10,9 +10,9 @@ from contextlib import ExitStack, closing
 from datetime import date, datetime, time, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
-from zipfile import BadZipFile
+from zipfile import BadZipFile, ZipFile
 
-from cluster.tables.errors import LayoutError
+from cluster.tables.errors import LayoutError, answers_for
 
 MAGIC = b"PK\x03\x04"
 DIGITS_MAX = 15  # a spreadsheet rounds longer numbers
@@ -35,6 +35,7 @@ def sheet_rows(path: Path, sheet: str | None) -> Generator[tuple[int, list[Any]]
         with ExitStack() as stack:
             book = _open(path, stack, data_only=False)
             title = _select_sheet(book, sheet)
+            no_results = (None, 0) if _awaits_calculation(path) else (None,)
             # openpyxl returns either formulas or their results. Most sheets need no second pass.
             results: Iterator[tuple[int, Any]] | None = None
             for number, row in _rows(book[title]):
@@ -42,7 +43,7 @@ def sheet_rows(path: Path, sheet: str | None) -> Generator[tuple[int, list[Any]]
                 if any(cell.data_type == "f" for cell in row):
                     results = results or _rows(_open(path, stack, data_only=True)[title])
                     cells = next(each for index, each in results if index == number)
-                values = [*map(_value, row, cells)]
+                values = [_value(*pair, no_results) for pair in zip(row, cells, strict=True)]
                 if any(value != "" for value in values):
                     yield number, values
     except _CORRUPT as error:
@@ -74,16 +75,25 @@ def _select_sheet(book: Any, chosen: str | None) -> str:
     if chosen in titles or (chosen is None and len(titles) == 1):
         return chosen or titles[0]
     cause = "has several sheets" if chosen is None else f"has no rows in a sheet {chosen!r}"
-    options = " or ".join(f"--sheet {shlex.quote(title)}" for title in titles)
-    raise LayoutError(f"{cause}; pass {options}")
+    answers = answers_for("--sheet", titles)
+    raise LayoutError(f"{cause}; pass {' or '.join(answers)}", answers=answers)
 
 
-def _value(source: Any, cell: Any) -> Any:
+def _awaits_calculation(path: Path) -> bool:
+    """Libraries such as XlsxWriter store 0 for a formula, and leave the rest to a spreadsheet.
+
+    openpyxl's `fullCalcOnLoad` is no help, because it is also true if the file lacks the flag.
+    """
+    with ZipFile(path) as archive, archive.open("xl/workbook.xml") as part:
+        return re.search(rb'fullCalcOnLoad="(1|true)"', part.read(2**20)) is not None
+
+
+def _value(source: Any, cell: Any, no_results: tuple[int | None, ...]) -> Any:
     """The value of `cell`, which is the stored result if `source` is a formula."""
     value = cell.value
     if cell.data_type == "e":
         return Unusable(f"has the error {value}")
-    if value is None and source.data_type == "f" and cell.data_type != "str":
+    if value in no_results and source.data_type == "f" and cell.data_type != "str":
         return Unusable("has a formula without a stored value; save the file in a spreadsheet")
     if isinstance(value, float) and value.is_integer():
         return int(value)
