@@ -3,33 +3,19 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Sequence
 from typing import Any
 
 from cluster.tables.errors import LayoutError
-from cluster.tables.fields import NAMES_SHOWN_MAX, Field, not_among
+from cluster.tables.fields import Field, not_among
 
 NUMBER = re.compile(r"\s*[+-]?\d[\d.,: ]*")
 
 
-def no_header(required: Sequence[Field], cells: Sequence[str]) -> str:
+def no_header(missing: Sequence[Field], cells: Sequence[str], line: int) -> LayoutError:
     """The error for the likeliest header, which lacks a field and may be the first row instead."""
-    missing = [field for field in required if not field.matches(cells)]
-    field, cells = missing[0], cells[:NAMES_SHOWN_MAX]
-    cause = f"no column {not_among(missing, cells)}"
-    is_number = [NUMBER.fullmatch(cell) is not None for cell in cells]
-    if not any(is_number) and (missing != required or len(cells) < len(required)):
-        return cause
-    remedy = "name all columns in order with --header"
-    if len(cells) == len(required) == 2:
-        is_reversed = required[1].is_number and is_number == [True, False]
-        names = ",".join(each.headers[0] for each in required[:: -1 if is_reversed else 1])
-        remedy = f"name the columns in order, as in --header {shlex.quote(names)}"
-    if not any(is_number):
-        return f"{cause}; if this line is a row, {remedy}"
-    option = f" (if it is the header, pass {field.option})" if field.option else ""
-    return f"no column {field.headers[0]!r}, and this line looks like a row; {remedy}{option}"
+    remedy = "if this line is a row, name all columns in order with --header"
+    return LayoutError(f"no column {not_among(missing, cells)}; {remedy}", line, cells)
 
 
 class ArrayHeader:
@@ -53,11 +39,9 @@ class ArrayHeader:
         return None if texts == names else dict(zip(names, cells, strict=False))
 
     def _check(self, names: list[str], line: int) -> None:
+        if missing := [f for f in self._fields if f.required and not f.matches(names)]:
+            raise no_header(missing, names, line)
         for field in self._fields:
-            matches = field.matches(names)
-            if field.required and not matches:
-                required = [each for each in self._fields if each.required]
-                raise LayoutError(no_header(required, names), line, names)
-            if len(matches) > 1 and not field.is_hint:
+            if len(matches := field.matches(names)) > 1 and not field.is_hint:
                 raise LayoutError(f"duplicate column {names[matches[0]]!r}", line)
         self._is_checked = True

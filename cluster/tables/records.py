@@ -11,7 +11,7 @@ import sys
 import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, nullcontext, suppress
-from functools import cached_property, partial
+from functools import partial
 from itertools import chain, islice, pairwise, product
 from pathlib import Path
 from shutil import copyfileobj
@@ -61,6 +61,7 @@ _PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also 
 _CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
 _LITERAL: Options = {"--quotes": "literal"}
 _GRAND_TOTAL = "Grand total"  # Google Analytics appends this cell to its row of totals
+_Header = tuple[int, list[str], str]  # its line number, cells and delimiter
 _Row = tuple[int, list[str], list[str]]  # a CSV row's first line number, lines and cells
 
 
@@ -189,7 +190,7 @@ class Records:
                 yield from self._json_records()
             else:
                 yield from self._csv_records(head, pieces)
-        except (OSError, EOFError, zlib.error, UnicodeError) as error:
+        except (OSError, EOFError, zlib.error, UnicodeError, RecursionError) as error:
             reason = getattr(error, "strerror", None) or error
             raise InputError(f"cannot read {self.name}: {reason}") from error
         except LayoutError as error:
@@ -262,23 +263,15 @@ class Records:
                     number += not is_split
                     yield piece
 
-    @contextmanager
-    def _json_reader(self) -> Iterator[JsonReader]:
-        with closing(self._pieces()) as pieces:
-            try:
-                yield JsonReader(pieces, ROW_CHARS_MAX)
-            except RecursionError:
-                raise LayoutError("invalid JSON: values are nested too deeply") from None
-
     def _json_records(self) -> Iterator[Record]:
         rows = JsonRows(self.fields, self._layout.json_key, self._layout.keys, self._given_names())
         for step in rows.locate, rows.require_fields:
-            with self._json_reader() as reader:
-                step(reader)
+            with closing(self._pieces()) as pieces:
+                step(JsonReader(pieces, ROW_CHARS_MAX))
         names: list[str] = []
         indexes: dict[str, int] = {}
-        with self._json_reader() as reader:
-            for line, row in rows.read(reader):
+        with closing(self._pieces()) as pieces:
+            for line, row in rows.read(JsonReader(pieces, ROW_CHARS_MAX)):
                 if names != list(row):
                     names = list(row)
                     indexes = self._select(names, line)
@@ -296,7 +289,8 @@ class Records:
         with closing(workbook.sheet_rows(self.path, self._layout.sheet)) as rows:
             line, header = 1, self._given_names()
             if header is None:
-                line, header = self._workbook_header(rows)
+                head = islice(rows, HEADER_LINES_MAX)
+                line, header, _ = self._first_header((n, [*map(str, row)], "") for n, row in head)
             indexes = self._select(header, line)
             columns = _Columns(header, [(i, self.fields[name]) for name, i in indexes.items()])
             for line, cells in rows:
@@ -311,34 +305,21 @@ class Records:
                 if [*map(str, cells)] != header:
                     yield self._record(line, header, cells, indexes)
 
-    def _workbook_header(self, rows: Iterator[tuple[int, list[Any]]]) -> tuple[int, list[str]]:
-        """Consume the rows up to the first that has all required columns."""
-        candidates = []
-        for line, cells in islice(rows, HEADER_LINES_MAX):
-            header = [*map(str, cells)]
-            if not (missing := self._missing(header)):
-                return line, header
-            names = [*filter(None, header)]
-            candidates.append((len(missing), -len(names), line, names))
-        *_, line, names = min(candidates, default=(0, 0, 1, list[str]()))
-        raise LayoutError(no_header(self._missing([]), names), line, names)
-
     def _csv_table(self, head: list[str], rest: Iterable[str]) -> tuple[_Row, Iterator[_Row]]:
-        """Return the header, and the rows that are neither empty nor repeat it."""
+        """Return the header, and the rows below it."""
         _reject_printed_table(head)
         if (names := self._given_names() or self._bare_names(head)) is None:
             skipped, self.delimiter = self._find_header(head)
             rows = self._csv_rows(chain(head[skipped:], rest), skipped + 1, head[skipped])
-            header = next(rows)
-        else:
-            header = self._given_header(names, head)
-            lines: Iterable[str] = chain(head, rest)
-            if self._is_declared_list and self._layout.spaces != "keep":
-                lines = (_PADDING.sub("", line) for line in lines)
-            rows = self._csv_rows(lines, 1, header[1][0])
-        return header, self._filled_rows(rows, header[2])
+            return next(rows), rows
+        header = self._given_header(names, head)
+        lines: Iterable[str] = chain(head, rest)
+        if self._is_declared_list and self._layout.spaces != "keep":
+            lines = (_PADDING.sub("", line) for line in lines)
+        return header, self._csv_rows(lines, 1, header[1][0])
 
     def _filled_rows(self, rows: Iterable[_Row], header: list[str]) -> Iterator[_Row]:
+        """Omit empty rows, footers and repetitions of the header."""
         for row in rows:
             cells = row[2]
             is_footer = len(cells) == 1 and _FOOTER.fullmatch(cells[0].rstrip())  # of `psql -A`
@@ -401,13 +382,12 @@ class Records:
             )
             same = shlex.quote(",".join(header))
             raise self._error(line, f"{cause} with --header, as {same:.200} if it is the header")
-        splits = SplitValues(self.delimiter, numbers, {*indexes.values()} - numbers)
-        for row in rows:
+        splits = SplitValues(self.delimiter, columns.named, numbers, {*indexes.values()} - numbers)
+        for row in self._filled_rows(rows, header):
             line, texts, cells = row
-            self._check_width(row, columns)
+            self._check_width(row, columns, splits)
             if '"' in texts[0]:
                 self._check_quotes(row, columns, header_text)
-            splits.add(line, "".join(texts), cells[: columns.named])
             for index, nulls in columns.nulls.items():
                 if index < len(cells) and cells[index].strip() in nulls:
                     cells[index] = ""
@@ -415,8 +395,7 @@ class Records:
             if len(cells) < columns.named:
                 present = {name: index for name, index in indexes.items() if index < len(cells)}
             yield self._record(line, header, cells, present)
-        if not self._layout.uneven_rows and (doubt := splits.doubt()):
-            raise self._error(*doubt)
+        splits.check()
 
     def _check_quotes(self, row: _Row, columns: _Columns, header_text: str) -> None:
         """Reject quotes that may be part of values, unless an option or our export settles it."""
@@ -434,9 +413,9 @@ class Records:
             cause = f"the quotes around {value!r:.60} may be part of the value"
             raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
 
-    def _check_width(self, row: _Row, columns: _Columns) -> None:
+    def _check_width(self, row: _Row, columns: _Columns, splits: SplitValues) -> None:
         """Reject a row that lacks a required cell, or has a value beyond the named columns."""
-        line, _, cells = row
+        line, texts, cells = row
         width, named = len(cells), columns.named
         if width > COLUMNS_MAX:
             raise self._error(line, f"{width:,} columns exceed the limit of {COLUMNS_MAX:,}")
@@ -446,8 +425,8 @@ class Records:
             return
         if width < named:
             self._check_short_row(row, named)
-        elif width > columns.count and "".join(cells[columns.filled_end :]).strip():
-            self._check_padded_row(row, named)
+        is_padded = width > columns.count and bool("".join(cells[columns.filled_end :]).strip())
+        splits.add(line, "".join(texts), cells, is_padded=is_padded)
 
     def _check_short_row(self, row: _Row, named: int) -> None:
         """Accept a row without its last cells, unless it may be a sentence such as a footer."""
@@ -458,23 +437,6 @@ class Records:
         if not (texts[-1].endswith(("\n", "\r")) or self._layout.incomplete):
             cause = f"the last row has {len(cells)} of {named} columns; the file may be truncated"
             raise self._error(line, f"{cause}; save it again, or pass --incomplete")
-
-    def _check_padded_row(self, row: _Row, named: int) -> None:
-        """Reject extra empty cells that an unquoted delimiter may have shifted out of the row."""
-        line, _, cells = row
-        if splits_text(cells) or not self._is_padded_alike:
-            cause = f"expected {named} columns, found {len(cells)}"
-            remedy = f"quote values that contain {self.delimiter!r}"
-            raise self._error(line, f"{cause}; {remedy}, or pass --uneven-rows if none does")
-
-    @cached_property
-    def _is_padded_alike(self) -> bool:
-        """Whether the file has several rows, all with the same number of cells."""
-        other = self.with_fields(self.fields)
-        with closing(other._pieces()) as pieces:
-            widths = (len(cells) for _, _, cells in other._csv_table(_head(pieces), pieces)[1])
-            first = next(widths)
-            return next(widths, None) == first and all(width == first for width in widths)
 
     def _csv_rows(self, lines: Iterable[str], line: int, header: str) -> Iterator[_Row]:
         texts: list[str] = []
@@ -516,18 +478,24 @@ class Records:
 
     def _find_header(self, head: list[str]) -> tuple[int, str]:
         """Return the index and delimiter of the first line that has all required columns."""
-        candidates = []
-        for delimiters in _DELIMITERS, _SPACES:
-            for index, delimiter in product(range(len(head)), delimiters):
-                if delimiter == _SPACES and not _may_be_spaced(head[index:]):
-                    continue
-                cells = [cell for cell in self._cells(head[index:], delimiter) if cell]
-                if not (missing := self._missing(cells)):
-                    return index, delimiter
-                candidates.append((len(missing), -len(cells), index, delimiter))
-        *_, index, delimiter = min(candidates)
-        cells = [cell.strip() for cell in self._cells(head[index:], delimiter) if cell]
-        raise LayoutError(no_header(self._missing([]), cells), index + 1, cells)
+        indexes = range(len(head))
+        spaced = ((index, _SPACES) for index in indexes if _may_be_spaced(head[index:]))
+        line, _, delimiter = self._first_header(
+            (index + 1, self._cells(head[index:], delimiter), delimiter)
+            for index, delimiter in chain(product(indexes, _DELIMITERS), spaced)
+        )
+        return line - 1, delimiter
+
+    def _first_header(self, candidates: Iterable[_Header]) -> _Header:
+        """Consume candidates until one has all required columns, or else report the closest."""
+        failures = []
+        for line, cells, delimiter in candidates:
+            if not (missing := self._missing(cells)):
+                return line, cells, delimiter
+            names = [cell.strip() for cell in cells if cell]
+            failures.append((len(missing), -len(names), line, names))
+        *_, line, names = min(failures, default=(0, 0, 1, list[str]()))
+        raise no_header(self._missing(names), names, line)
 
     def _cells(self, lines: list[str], delimiter: str) -> list[str]:
         """The cells of the first row, if it is valid."""

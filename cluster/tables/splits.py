@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Sequence
 
+from cluster.tables.errors import LayoutError
+
+UNEVEN_ROWS = ("--uneven-rows",)
 _SPLIT_NUMBER = re.compile(r" *[+-]?\d[\d.]*,\d{1,3}(\.\d+)? *")
 
 
@@ -14,34 +18,45 @@ def splits_text(cells: Sequence[str]) -> bool:
 
 
 class SplitValues:
-    """Finds a row that is longer than others, and in which two cells also read as one value.
+    """Finds rows that are longer than others, and may be so because a value was split.
 
-    `numbers` and `texts` are the indexes of the columns that are imported.
+    Of the `named` columns, `numbers` and `texts` are the indexes of those that are imported.
     """
 
-    def __init__(self, delimiter: str, numbers: Collection[int], texts: Collection[int]) -> None:
-        self._delimiter = delimiter
-        self._numbers = numbers
+    def __init__(
+        self, delimiter: str, named: int, numbers: Collection[int], texts: Collection[int]
+    ) -> None:
+        self._delimiter, self._named, self._numbers = delimiter, named, numbers
         self._columns = [*numbers, *texts]
-        self._widths: set[int] = set()
+        self._widths = Counter[int]()
         self._suspect = 0, 0, ""  # width, line and value
+        self._padded: LayoutError | None = None
 
-    def add(self, line: int, text: str, cells: Sequence[str]) -> None:
-        """Include a row; `text` is its source."""
-        self._widths.add(len(cells))
+    def add(self, line: int, text: str, cells: Sequence[str], *, is_padded: bool) -> None:
+        """Include a row and its source `text`. A padded row has extra, empty cells."""
+        self._widths[len(cells)] += 1
+        if is_padded and (self._padded is None or splits_text(cells)):
+            cause = f"expected {self._named} columns, found {len(cells)}"
+            remedy = f"quote values that contain {self._delimiter!r}, or else pass --uneven-rows"
+            self._padded = LayoutError(f"{cause}; {remedy}", line, answers=UNEVEN_ROWS)
+            if splits_text(cells):
+                raise self._padded
+        width = min(len(cells), self._named)
         for index in self._columns:
-            if len(cells) > max(self._suspect[0], index + 1):
+            if width > max(self._suspect[0], index + 1):
                 pair = cells[index : index + 2]
                 value = self._delimiter.join(pair)
                 is_number = index in self._numbers
                 is_one = _SPLIT_NUMBER.fullmatch(value) if is_number else splits_text(pair)
                 if is_one and value in text:  # otherwise one of the cells is quoted
-                    self._suspect = len(cells), line, value
+                    self._suspect = width, line, value
 
-    def doubt(self) -> tuple[int, str] | None:
-        """The line and the message, once all rows are added."""
+    def check(self) -> None:
+        """Raise LayoutError for a doubt. Padding is none if several rows all have the same."""
+        if self._padded and (len(self._widths) > 1 or self._widths.total() == 1):
+            raise self._padded
         width, line, value = self._suspect
-        if width <= min(self._widths, default=0):
-            return None
-        cause = f"{value!r:.60} may be one value or two, because other rows are shorter"
-        return line, f"{cause}; quote it if it is one value, or else pass --uneven-rows"
+        if width > min(self._widths, default=0):
+            cause = f"{value!r:.60} may be one value or two, because other rows are shorter"
+            remedy = "quote it if it is one value, or else pass --uneven-rows"
+            raise LayoutError(f"{cause}; {remedy}", line, answers=UNEVEN_ROWS)

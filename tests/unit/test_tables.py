@@ -577,7 +577,7 @@ def test_array_and_summary_need_an_option(tmp_path):
     ],
 )
 def test_rows_without_names_need_a_header(tmp_path, text, header):
-    with pytest.raises(InputError, match="--header"):
+    with pytest.raises(InputError, match="--header$"):
         read_members(tmp_path, text)
     assert read_members(tmp_path, text, header=header) == [("/a", 68), ("/b", 7)]
 

@@ -199,16 +199,24 @@ def suggested(option, message):
         (json.dumps({"version": 2, "scores": BOTH, "config": {"a": 1}}), "--json-key"),
         (json.dumps({"scores": BOTH}), "--json-key"),
         (json.dumps(BOTH | {"id": None}), "--keys"),
-        ("ann,5\nbob,3\n", "--header"),
-        ("ann;5\nbob;3\n", "--header"),
-        ("ann 5\nbob 3\n", "--header"),
-        (json.dumps([*BOTH.items()]), "--header"),
-        (json.dumps({"rows": [*BOTH.items()]}), "--header"),
         (json.dumps([{"member": "club", "members": STANDINGS}]), "--json-key"),
     ],
 )
 async def test_following_the_hint_imports_every_member(importer, text, option):
     assert await importer(text, *suggested(option, await importer(text))) == BOTH
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *(f"ann{delimiter}5\nbob{delimiter}3\n" for delimiter in ",; "),
+        json.dumps([*BOTH.items()]),
+        json.dumps({"rows": [*BOTH.items()]}),
+    ],
+)
+async def test_rows_without_names_need_a_header(importer, text):
+    assert "--header" in await importer(text)
+    assert await importer(text, "--header", "member,VALUE") == BOTH
 
 
 @pytest.mark.parametrize(
@@ -295,12 +303,12 @@ async def test_score_column_selects_a_json_field(game, cli, file, text, column):
     assert await scores(game, board) == {"ann": 85}
 
 
-async def test_first_row_is_not_offered_as_a_header(game, cli, file):
+async def test_header_option_orders_the_columns(game, cli, file):
     board = await new_board(game)
     file.write_text("9,AAA\n3,BBB\n")
     error = await cli.fails("board", "import", board, file)
-    assert "'AAA'" not in error
-    await cli.says("board", "import", board, file, *suggested("--header", error))
+    assert "--header" in error
+    await cli.says("board", "import", board, file, "--header", "score,member")
     assert await scores(game, board) == {"AAA": 9, "BBB": 3}
 
 
