@@ -81,7 +81,8 @@ class ImportSummary(msgspec.Struct):
     names, because it is already seated or another entry takes precedence.
 
     `replaced` lists the rows that overwrite a different score: that of an earlier import or, with
-    `replace`, any score. `added_to` lists the rows that add to a member's entries in a `sum`
+    `replace`, any score. Imported history counts only if the row is too small to include it.
+    `added_to` lists the rows that add to a member's entries in a `sum`
     window, with its previous total. `corrected` lists the rows that a correction supersedes.
 
     A saved response with the same `origin` comes from this board, unless its `as_of` precedes

@@ -53,12 +53,23 @@ from cluster.commands.terminal import dry_run_option, yes_option
     help="Set each member's score, overriding entries and corrections."
     " With --past, overwrite only earlier imports of the same dates.",
 )
+@click.option(
+    "--update",
+    is_flag=True,
+    help="The source is newer than that of an earlier import: change the imported scores, and keep"
+    " live entries.",
+)
+@click.option(
+    "--add",
+    is_flag=True,
+    help="An export or saved response lacks this window's live entries, so add it to them.",
+)
 @click.option("--sum-rows", is_flag=True, help="On a sum board, add up the rows of each member.")
 @click.option(
     "--pages",
     is_flag=True,
-    help="The files are saved pages of one ranking: if a member is on several, only its last"
-    " row counts.",
+    help="Repeated rows are copies, as on saved pages of one ranking: only the last row of a member"
+    " counts, or with --past, the last of each time.",
 )
 @click.option(
     "--later-wins",
@@ -69,12 +80,13 @@ from cluster.commands.terminal import dry_run_option, yes_option
     "--running-totals/--no-running-totals",
     default=None,
     help="On a sum board: whether each row has its member's total so far, so that only the gains"
-    " count. Default: no, with a warning if the numbers almost never fall.",
+    " count. Default: no, but reject numbers that almost never fall.",
 )
 @click.option(
-    "--baseline",
-    is_flag=True,
-    help="With --running-totals: each member's first total is a starting point, and not a gain.",
+    "--baseline/--no-baseline",
+    default=None,
+    help="With --running-totals: whether each member's first total is a starting point, and not a"
+    " gain. Default: no, but reject large first totals.",
 )
 @click.option(
     "--columns",
@@ -86,7 +98,9 @@ from cluster.commands.terminal import dry_run_option, yes_option
     multiple=True,
     help="The member of all rows, if no column has it; one for all files, or one per file.",
 )
-@click.option("--skip-member", multiple=True, help="A member to leave out; can be repeated.")
+@click.option(
+    "--skip-member", multiple=True, help="A member or column to leave out; can be repeated."
+)
 @click.option("--count-rows", is_flag=True, help="On a sum board, count each row as 1.")
 @click.option("--round", "rounding", is_flag=True, help="Round scores to the board's decimals.")
 @click.option("--durations", is_flag=True, help="Read clock times such as 1:23.456 as seconds.")
@@ -109,12 +123,13 @@ from cluster.commands.terminal import dry_run_option, yes_option
     " Default: groups.NAME, if present.",
 )
 @click.option("--no-groups", is_flag=True, help="Ignore the columns of groups.")
+@click.option("--no-ranks", is_flag=True, help="Ignore ranks that contradict the scores.")
 @click.option("--no-data", is_flag=True, help="Ignore the data column.")
 @click.option(
     "--total-row",
     type=click.Choice(["skip", "keep"]),
     help="How to treat rows that hold the sum of others, such as a Total per date. Default: reject"
-    " them, or warn if they may be members.",
+    " them.",
 )
 @decimal_mark_option
 @date_order_option
@@ -135,6 +150,12 @@ from cluster.commands.terminal import dry_run_option, yes_option
     " column of midnights if that changes their windows.",
 )
 @click.option(
+    "--period",
+    type=click.Choice(["day", "week", "month"]),
+    help="What each value of the time column covers: whether 202602 is an ISO week or a month, or"
+    " that the first dates of weeks or months are single days.",
+)
+@click.option(
     "--clock-change",
     type=click.Choice(["earlier", "later"]),
     help="Which reading to use for a local time that a clock change skips or repeats. Default:"
@@ -150,17 +171,17 @@ from cluster.commands.terminal import dry_run_option, yes_option
 @yes_option
 @api_options
 def import_board(api: Api, **options: Any) -> None:
-    """Import scores into BOARD from SOURCE: a CSV or JSON file, - for stdin, or a Redis URL.
+    """Import scores into BOARD from SOURCE: a file, - for stdin, or a Redis URL.
 
-    Several sources are combined by the board's rule, whereas a separate import replaces the scores
-    of earlier ones. Everything is validated first. Repeating an import, in any region, counts once;
-    run an interrupted import again to finish it.
+    A file is CSV, JSON or an .xlsx workbook. Several sources are combined by the board's rule.
+    Everything is validated first. Repeating an import, in any region, counts once; run an
+    interrupted import again to finish it.
 
     To fill the charts and past windows of a board from rows such as `date,page,views`, pass
-    --results --past. To remove them again, repeat that command with --undo. In a terminal, the
-    command asks before an import of the past that cannot be undone, or that it may misread.
+    --past. To remove them again, repeat that command with --undo. In a terminal, the command asks
+    before an import of the past that cannot be undone.
 
-    If a file needs more options, the error names all of them, and prints a complete command.
+    If a source could be misread, nothing is written, and the error names the options that decide.
     """
     from cluster.commands.board_import_run import run_import
 

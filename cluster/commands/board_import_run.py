@@ -27,6 +27,7 @@ from cluster.commands.terminal import (
     say,
 )
 from cluster.commands.transfer.earlier_reading import (
+    Values,
     check_earlier_reading,
     warnings_of_stored_totals,
 )
@@ -34,18 +35,13 @@ from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.past_import import PastImport
 from cluster.commands.transfer.past_undo import PastUndo
+from cluster.commands.transfer.problems import SourceError, command_with, is_placeholder
 from cluster.commands.transfer.redis_access import database_id, is_redis_url, masked
 from cluster.commands.transfer.redis_source import RedisSource, Selection
 from cluster.commands.transfer.reshaping.stage import Stage
 from cluster.commands.transfer.reshaping.step import InputFile, Reshaper
 from cluster.commands.transfer.retries import Progress
 from cluster.commands.transfer.spool import Spool, temporary_database
-from cluster.commands.transfer.undecided import (
-    SourceError,
-    Values,
-    running_command,
-    with_all_questions,
-)
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError
 from cluster.tables.records import rereadable
@@ -72,9 +68,11 @@ def run_import(  # noqa: PLR0913 -- one per option
     """Run `board import` or `counters import`."""
     file_options["results"] |= file_options["past"]
     options = FileOptions(**file_options)
-    selection = Selection(bool(redis_pattern), skip_invalid, names_url=len(source) > 1)
+    if placeholder := next(filter(is_placeholder, source), None):
+        raise click.UsageError(f"replace {placeholder} with one of its answers")
     locations = _with_keys(source, redis_key, redis_pattern)
     in_redis = [key is not None for _, key in locations]
+    selection = Selection(bool(redis_pattern), skip_invalid, sum(in_redis), options.incomplete)
     _check_usage(in_redis, window, options, skip_invalid=skip_invalid)
     definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
     if any(in_redis) and definition.entry_format.columns:
@@ -150,32 +148,30 @@ class _Target:
 
 @dataclass(frozen=True, slots=True)
 class _Command:
-    """An import that can be tried again with more options."""
+    """An import, which can also be tried with other options."""
 
     sources: _Sources
     target: _Target
     options: FileOptions
 
     def run(self, terminal: _Terminal, *, dry_run: bool) -> Summary:
-        def dry_run_with(values: Values, doubts: list[InputError]) -> Summary:
-            changed = replace(self, options=replace(self.options, **values))
-            changed.options.check_usage([key is not None for _, key in self.sources.locations])
-            silent = _Terminal(terminal.progress, asks=False, is_silent=True)
-            return changed._attempt(silent, doubts, dry_run=True)
-
         def read_with(values: Values) -> Summary:
-            return dry_run_with({**values, "replace": False, "partial": self.options.past}, [])
+            options = replace(self.options, **values, replace=False, partial=self.options.past)
+            silent = _Terminal(terminal.progress, asks=False, is_silent=True)
+            return replace(self, options=options)._attempt(silent, dry_run=True, is_probe=True)
 
         check_earlier_reading(self.options, self.target.definition, read_with)
         try:
-            summary = self._attempt(terminal, [], dry_run=dry_run)
+            summary = self._attempt(terminal, dry_run=dry_run)
         except SourceError as error:
-            raise with_all_questions(error, dry_run_with) from None
+            questions = error.problems.questions
+            command = command_with(questions) if questions else ""
+            raise SourceError(error.outcome, error.problems, command) from None
         summary.warnings += warnings_of_stored_totals(self.options, summary, read_with)
         return summary
 
-    def _attempt(self, terminal: _Terminal, doubts: list[InputError], *, dry_run: bool) -> Summary:
-        """Adds the doubts about the files to `doubts`, even if the import then fails."""
+    def _attempt(self, terminal: _Terminal, *, dry_run: bool, is_probe: bool = False) -> Summary:
+        """A probe asks whether a reading is stored, however doubtful that reading is."""
         options, sources = self.options, self.sources
         validator = Validator(
             self.target.definition,
@@ -193,19 +189,16 @@ class _Command:
         ):
             stage = Stage(database)
             files = Reshaper(stage, options, validator, terminal.progress).sources(sources.files)
-            if not options.undo:  # it must misread the files just as the import did
-                doubts += stage.doubts
             readers = (
                 files[index] if key is None else RedisSource(url, key, validator, sources.selection)
                 for index, (url, key) in enumerate(sources.locations)
             )
             job = self._job(validator, terminal)
-            job.doubts = [*map(str, doubts)]
+            if not is_probe:
+                job.problems = stage.problems
             job.notes = stage.warnings
             summary = job.run(readers, spool, dry_run=dry_run)
         summary.rounded = validator.rounded
-        if summary.replaced:
-            summary.warnings.append(_replaced_warning(summary, job.replaced_example))
         return summary
 
     def _job(self, validator: Validator, terminal: _Terminal) -> Import:
@@ -214,24 +207,15 @@ class _Command:
         arguments = (
             *(target.api, target.board, target.window, target.definition),
             *(terminal.progress, terminal.warn, terminal.confirm),
-            *(options.replace, options.adds_rows and stores_sums),
+            *(options.replace, options.adds_rows and stores_sums, options.pages),
         )
         if not options.past:
-            return Import(*arguments, pages=options.pages)
+            return Import(*arguments, update=options.update, add=options.add)
         return (PastUndo if options.undo else PastImport)(
             *arguments,
             is_partial=options.partial,
             has_ids=bool(options.id_column),
         )
-
-
-def _replaced_warning(summary: Summary, example: str) -> str:
-    verb = "would replace" if summary.dry_run else "replaced"
-    command = running_command({"window": summary.window}, first_source="EARLIER_SOURCE")
-    return (
-        f"{verb} {plural(summary.replaced, 'earlier value')}, such as {example}. If a source of"
-        f" those values is missing here and should also count, import all in one command: {command}"
-    )
 
 
 def _with_keys(
@@ -245,14 +229,10 @@ def _with_keys(
     if names and not urls:
         raise click.UsageError("--redis-key and --redis-pattern require a Redis URL")
     if len(set(names)) > 1 and len(names) != len(urls):
-        advice = (
+        raise click.UsageError(
             f"pass one --redis-{'key' if keys else 'pattern'} for all Redis URLs, or one per URL;"
             " repeat a URL to read several keys from it"
         )
-        if len(sources) > 1:
-            raise click.UsageError(advice)
-        names = names[-1:]  # scripts may override an earlier option, as with any other
-        say(f"warning: only {names[0]!r} is read; {advice}", err=True)
     following = cycle(names)
     return [(each, next(following) if each in urls else None) for each in sources]
 
@@ -308,6 +288,7 @@ def _report(summary: Summary, options: FileOptions) -> str:
         CORRECTED: summary.corrected,
         groups_kept: summary.groups_kept,
         "moved to another division, to fill the released seats": summary.reseated,
+        "replaced an earlier score": summary.replaced,
         "rounded": summary.rounded,
         "replaced by a later file's row": summary.overwritten,
         "skipped: the running total shows no gain": summary.no_gain,

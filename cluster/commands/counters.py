@@ -18,7 +18,7 @@ _IMPORT_OPTIONS = {  # those of `board import` that apply to counters
     *("header", "keys", "pages", "dry_run", "url", "token", "tls", "as_json"),
     *("skip_member", "count_rows", "columns", "running_totals", "later_wins", "at_column", "yes"),
     *("redis_key", "redis_pattern", "skip_invalid", "strip_prefix", "prefix"),
-    *("sheet", "incomplete", "backslashes"),
+    *("sheet", "incomplete", "backslashes", "update", "add", "no_ranks", "period"),
 }
 
 
@@ -116,8 +116,8 @@ def import_counters(**options: Any) -> None:
 
     SOURCE is a CSV or JSON file, - for stdin, or a Redis URL. A file has the columns name and
     value, or is an object such as {"home": 110}. Values are added to the live increments, and
-    count once if you repeat the import. Several sources are added up, whereas a separate import
-    replaces the values of earlier ones.
+    count once if you repeat the import. Several sources are added up. A separate import changes
+    the values of an earlier one only with --update.
     """
     click.get_current_context().invoke(import_board, board="counters", **options)
 

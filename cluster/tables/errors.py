@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping, Sequence
-
-Options = Mapping[str, str | bool]
-"""Command-line options by flag, such as `{"--date-order": "mdy", "--round": True}`."""
+from collections.abc import Iterable, Sequence
 
 
 class InputError(Exception):
     """Input is unusable. The message names the source and, if known, the line and column.
 
-    If the input has several readings, `suggested` has the options that select the likeliest.
+    If options can settle the matter, `answers` has one for each reading, such as
+    `--date-order dmy`. None of them is preferred.
     """
 
-    def __init__(self, message: str, suggested: Options | None = None) -> None:
+    def __init__(self, message: str, answers: Sequence[str] = ()) -> None:
         super().__init__(message)
-        self.suggested = suggested or {}
+        self.answers = tuple(answers)
 
 
 class MissingColumnError(InputError):
@@ -30,11 +28,11 @@ class MissingColumnError(InputError):
 
 
 class UndecidedError(ValueError):
-    """One value cannot be read without an option. `suggested` is as in `InputError`."""
+    """One value cannot be read without an option. `answers` is as in `InputError`."""
 
-    def __init__(self, cause: str, suggested: Options) -> None:
+    def __init__(self, cause: str, answers: Sequence[str]) -> None:
         super().__init__(cause)
-        self.suggested = suggested
+        self.answers = answers
 
 
 class LayoutError(Exception):

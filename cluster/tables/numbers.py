@@ -36,7 +36,7 @@ def number_readings(text: str, *, durations: bool = False) -> dict[str, int | fl
     if clock := _CLOCK_TIME.fullmatch(text):
         if not durations:
             cause = "is ambiguous; if it is a time, `board import` needs --durations"
-            raise UndecidedError(cause, {"--durations": True})
+            raise UndecidedError(cause, ["--durations"])
         marks = clock["mark"] if clock["mark"] in _PATTERNS else _PATTERNS
         return dict.fromkeys(marks, _plain(_seconds(clock)))
     readings = {}

@@ -17,11 +17,12 @@ _PERIODS = [
         ("quarter", rf"{_YEAR}[- ]?Q(?P<part>[1-4])"),
         ("quarter", rf"Q(?P<part>[1-4])[-/ ]?{_YEAR}"),
         ("week", rf"{_YEAR}-?W(?P<part>\d\d)"),
-        ("month", rf"{_YEAR}M?(?P<part>\d\d)"),
+        ("month", rf"{_YEAR}M(?P<part>\d\d)"),
         ("month", rf"{_YEAR}[-/ ](?P<part>\d\d?|[A-Z]{{3,9}})"),
         ("month", rf"(?P<part>\d\d?|[A-Z]{{3,9}})[-/., ]+{_YEAR}"),
     )
 ]
+COMPACT_PERIOD = re.compile(r"(19|20)\d\d(0[1-9]|[1-4]\d|5[0-3])")  # a year and its month or week
 _SPREADSHEET_MONTH = re.compile(r"^([A-Z]{3})-(\d\d)$")  # Excel saves 2026-10 as Oct-26
 _MONTHS_IN = {"month": 1, "quarter": 3, "year": 12}
 

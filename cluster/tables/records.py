@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from agent.host.text_files import open_text
 from cluster.tables import workbook
-from cluster.tables.errors import InputError, LayoutError, MissingColumnError, Options
+from cluster.tables.errors import InputError, LayoutError, MissingColumnError
 from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
 from cluster.tables.json_reader import JsonReader
@@ -59,7 +59,7 @@ _EXPORT_HEADERS = (
 )
 _PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also needs the BOM
 _CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
-_LITERAL: Options = {"--quotes": "literal"}
+_QUOTES = ("--quotes literal", "--quotes csv")
 _GRAND_TOTAL = "Grand total"  # Google Analytics appends this cell to its row of totals
 _Header = tuple[int, list[str], str]  # its line number, cells and delimiter
 _Row = tuple[int, list[str], list[str]]  # a CSV row's first line number, lines and cells
@@ -230,8 +230,8 @@ class Records:
         unread = [*self.unread]
         return next((unread[index] for index in Field((header,)).matches(unread)), None)
 
-    def _error(self, line: int, cause: str, suggested: Options | None = None) -> InputError:
-        return InputError(f"{self.name}:{line}: {cause}", suggested)
+    def _error(self, line: int, cause: str, answers: Sequence[str] = ()) -> InputError:
+        return InputError(f"{self.name}:{line}: {cause}", answers)
 
     def _record(
         self, line: int, header: Sequence[str], cells: Sequence[Any], indexes: Mapping[str, int]
@@ -406,12 +406,12 @@ class Records:
         width, number_at = min(columns.named, len(cells)), min(columns.numbers, default=None)
         if joins_rows(texts, cells, self.delimiter, width, number_at):
             cause = f"quotes join {len(texts):,} lines that look like separate rows"
-            raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
+            raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _QUOTES)
         is_plain_tsv = self.delimiter == "\t" and not ('"' in header_text or self._is_declared_list)
         values = (cells[index] for index in columns.values if index < len(cells))
         if is_plain_tsv and (value := needlessly_quoted(texts[0], values)):
             cause = f"the quotes around {value!r:.60} may be part of the value"
-            raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _LITERAL)
+            raise self._error(line, f"{cause}; {_CHOOSE_QUOTES}", _QUOTES)
 
     def _check_width(self, row: _Row, columns: _Columns, splits: SplitValues) -> None:
         """Reject a row that lacks a required cell, or has a value beyond the named columns."""

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from cluster.tables.errors import InputError, Options, UndecidedError
+from cluster.tables.errors import InputError, UndecidedError
 from cluster.tables.fields import Field
 from cluster.tables.numbers import number_readings
 from cluster.tables.records import Layout, Record, Records
@@ -66,21 +66,20 @@ class Table:
         self._conventions = conventions
         self._evidence: dict[str, set[frozenset[str]]] = {}
         self._has_hours: dict[str, bool] = {}
-        self._likeliest_orders: dict[str, str] = {}
 
     def error(
-        self, record: Record, field: str, cause: str, suggested: Options | None = None
+        self, record: Record, field: str, cause: str, answers: Sequence[str] = ()
     ) -> InputError:
         """Build the error for one cell."""
         header = record.headers.get(field) or self.records.headers.get(field, field)
         if not self.records.has_cells and field != "member" and "member" in record.values:
             cause += f" (in the row of {record.values['member']!r:.60})"  # JSON may be one line
-        return InputError(f"{self.records.name}:{record.line}: {header}: {cause}", suggested)
+        return InputError(f"{self.records.name}:{record.line}: {header}: {cause}", answers)
 
     def invalid(self, record: Record, field: str, cause: str | ValueError) -> InputError:
         """As `error`, with the cell's value in front of the cause."""
-        suggested = cause.suggested if isinstance(cause, UndecidedError) else None
-        return self.error(record, field, f"{record.values[field]!r:.60} {cause}", suggested)
+        answers = cause.answers if isinstance(cause, UndecidedError) else ()
+        return self.error(record, field, f"{record.values[field]!r:.60} {cause}", answers)
 
     def text(self, record: Record, field: str) -> str:
         """Read a name or ID. A JSON integer keeps all its digits."""
@@ -137,8 +136,8 @@ class Table:
                     marks = {"." if "." in text else ","}
             if len(marks) != 1:
                 cause = f"is ambiguous ({readings['.']} or {readings[',']}); pass --decimal-mark"
-                suggested = {"--decimal-mark": self._likeliest_mark(readings, decimals)}
-                raise self.invalid(record, field, UndecidedError(cause, suggested))
+                answers = "--decimal-mark .", "--decimal-mark ,"
+                raise self.invalid(record, field, UndecidedError(cause, answers))
             (mark,) = marks
         if mark is not None and mark not in readings:
             raise self.invalid(record, field, f"does not match --decimal-mark {mark!r}")
@@ -172,7 +171,10 @@ class Table:
             orders = self._conventions_in(field, time_readings, readings) or orders
         moment, *others = {readings[order] for order in orders}
         if others:
-            raise self.invalid(record, field, self._undecided_order(field, text, orders))
+            choices = {f"--date-order {order}": readings[order] for order in sorted(orders)}
+            shown = " or ".join(f"{option} ({day:%d %b %Y})" for option, day in choices.items())
+            question = UndecidedError(f"is ambiguous; pass {shown}", [*choices])
+            raise self.invalid(record, field, question)
         return moment
 
     def document(self, record: Record, field: str) -> Any:
@@ -203,12 +205,6 @@ class Table:
         """Scan a column's values."""
         return (each.values[field] for each in self.records.reopened() if field in each.values)
 
-    def _likeliest_mark(self, readings: Mapping[str, float], decimals: int) -> str:
-        """`1,234` is more likely a thousand than a fraction that the board cannot store."""
-        if decimals < 3:
-            return max(readings, key=lambda mark: abs(readings[mark]))
-        return "," if self.records.delimiter == ";" else "."
-
     def _is_column_of_hours(self, field: str) -> bool:
         """Whether most of the column's numbers fit YYYYMMDDHH, as 1% of Unix times do."""
         if field not in self._has_hours:
@@ -216,26 +212,6 @@ class Table:
             votes = (1 if compact_hour(text) else -1 for text in texts if text.isdecimal())
             self._has_hours[field] = sum(votes) >= 0
         return self._has_hours[field]
-
-    def _undecided_order(self, field: str, text: str, orders: set[str]) -> UndecidedError:
-        """Suggest the order under which the column's dates are closest together."""
-        if field not in self._likeliest_orders:
-            first: dict[str, int] = {}
-            last: dict[str, int] = {}
-            for value in self._column(field):
-                with suppress(ValueError):
-                    for order, moment in time_readings(str(value)).items():
-                        day = moment.toordinal()
-                        first[order] = min(day, first.get(order, day))
-                        last[order] = max(day, last.get(order, day))
-            usual = "mdy" if "/" in text and self.records.delimiter != ";" else "dmy"
-            self._likeliest_orders[field] = min(
-                sorted(orders), key=lambda order: (last[order] - first[order], order != usual)
-            )
-        readings = time_readings(text)
-        choices = " or ".join(f"{order} ({readings[order]:%d %b %Y})" for order in sorted(orders))
-        suggested = {"--date-order": self._likeliest_orders[field]}
-        return UndecidedError(f"is ambiguous; pass --date-order {choices}", suggested)
 
     def _conventions_in(
         self, field: str, read: Callable[[str], Mapping[str, object]], candidates: Iterable[str]

@@ -58,7 +58,7 @@ def unescape(cell: str, spaces: str | None, apostrophes: str | None = "remove") 
             raise UndecidedError(
                 "starts with an apostrophe that may only mark it as text;"
                 " pass --apostrophes remove or --apostrophes keep",
-                {"--apostrophes": "remove"},
+                ("--apostrophes remove", "--apostrophes keep"),
             )
     if formula := _TEXT_FORMULA.fullmatch(cell):
         return formula[1]
@@ -74,7 +74,7 @@ def trimmed(cell: str, spaces: str | None) -> str:
     """Apply the choice about surrounding spaces, or raise ValueError if one is needed."""
     if spaces is None and cell != cell.strip():
         cause = "has surrounding spaces; pass --spaces trim or --spaces keep"
-        raise UndecidedError(cause, {"--spaces": "trim"})
+        raise UndecidedError(cause, ("--spaces trim", "--spaces keep"))
     return cell.strip() if spaces == "trim" else cell
 
 

@@ -90,19 +90,29 @@ DAY_1, DAY_2, DAY_3 = (f"{TODAY - timedelta(days=age):%Y-%m-%d}" for age in (5, 
 NEW_YORK = ["--timezone", "America/New_York"]
 MIDNIGHTS = dated(f"{DAY_1}T00:00Z,ann,5", f"{DAY_2}T00:00Z,bob,3")
 TOTALS = dated(*(f"{day},{row}" for day in (DAY_1, DAY_2) for row in ("Total,8", "ann,5", "bob,3")))
-# A file, its options in 0.9.0, and the option without which it is rejected today.
+# A file, its options in 0.10.0, and the option without which it is rejected today.
 HISTORIES = {
-    "rising": (dated(f"{DAY_1},ann,12", f"{DAY_2},ann,24", f"{DAY_3},ann,37"), NEW_YORK, []),
+    "rising": (
+        dated(f"{DAY_1},ann,12", f"{DAY_2},ann,24", f"{DAY_3},ann,37"),
+        NEW_YORK,
+        ["--no-running-totals"],
+    ),
     "local midnights": (MIDNIGHTS.replace("Z", ""), NEW_YORK, []),
-    "one midnight": (dated(f"{DAY_1}T00:00Z,ann,5", f"{DAY_1}T00:00Z,bob,3"), [], []),
-    "week": (dated(f"{TODAY:%G-W%V},ann,5"), NEW_YORK, []),
+    "one midnight": (
+        dated(f"{DAY_1}T00:00Z,ann,5", f"{DAY_1}T00:00Z,bob,3"),
+        [],
+        ["--midnights", "times"],
+    ),
+    "week": (dated(f"{TODAY:%G-W%V},ann,5"), NEW_YORK, ["--period", "day"]),
     "chance": (
         dated(f"{DAY_1},cy,3", f"{DAY_1},ann,2", f"{DAY_1},bob,1"),
         [*NEW_YORK, "--total-row", "skip"],
         [],
     ),
-    "midnights": (MIDNIGHTS, [], ["--midnights", "times"]),
-    "totals": (TOTALS, NEW_YORK, ["--total-row", "keep"]),
+    "midnights": (MIDNIGHTS, ["--midnights", "times"], []),
+    "totals": (TOTALS, [*NEW_YORK, "--total-row", "skip"], []),
+    "all": (TOTALS.replace("Total", "All"), NEW_YORK, ["--total-row", "keep"]),
+    "repeats": (dated(*[f"{DAY_1},ann,5"] * 2), NEW_YORK, ["--sum-rows"]),
 }
 
 
@@ -124,7 +134,7 @@ def past_importer(agent, folder, name):
 
 @pytest.fixture
 def old_agent(shards, tmp_path):
-    tree = export_release(commit_of("0.9.0"), tmp_path)
+    tree = export_release(commit_of("0.10.0"), tmp_path)
     with Agent(tmp_path, "eu", noon(MONDAY), tree, shards=shards) as agent:
         agent.start()
         agent.set_clock(noon(MONDAY))
@@ -149,7 +159,7 @@ def test_repeating_an_import_of_the_past_counts_once(old_agent, tmp_path):
     assert run_in(ROOT, SCRIPT, json.dumps([as_dates])) == [1]
     assert [read() for read in readers] == before
 
-    undoing = [[*command, "--undo"] for command in commands]
+    undoing = [[*command, "--undo"] for command in completed]
     assert set(run_in(ROOT, SCRIPT, json.dumps(undoing))) == {0}
     assert not any(day for read in readers for day in read())
     assert run_in(ROOT, SCRIPT, json.dumps([as_dates])) == [0]

@@ -6,14 +6,16 @@ earlier ones. Dry runs of both readings show which of them is stored.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from agent.boards.definition import Definition
 from cluster.commands.terminal import CommandError
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.importing import Summary
-from cluster.commands.transfer.undecided import SourceError, Values
+from cluster.commands.transfer.problems import SourceError
 
+Values = Mapping[str, Any]  # of `FileOptions`, by name
 DryRun = Callable[[Values], Summary]
 """Tries the import with some other options, with `--partial` and without `--replace`."""
 
@@ -21,17 +23,23 @@ DryRun = Callable[[Values], Summary]
 def check_earlier_reading(options: FileOptions, definition: Definition, dry_run: DryRun) -> None:
     """Raise CommandError if rows would count twice.
 
-    Past sums need this only for midnights. Their other shapes keep the rows' times, so the agents
-    notice the conflict themselves.
+    Past sums need this only for midnights and weeks. Their other shapes keep the rows' times, so
+    the agents notice the conflict themselves.
     """
     if not definition.rule_type.additive or not options.results or options.undo:
         return
+    if options.period == "week" and _is_stored({"period": "month"}, dry_run):
+        raise CommandError(
+            "these weeks were already imported as months, and would count twice; nothing was"
+            " imported",
+            "first remove them: repeat that import's command with --period month --undo",
+        )
     if definition.results is None:
         if options.midnights == "dates" and _is_stored({"midnights": "times"}, dry_run):
             raise CommandError(
                 "these dates were already imported with their midnights as times, and would count"
                 " twice; nothing was imported",
-                "first remove them: repeat that import's command with --undo",
+                "first remove them: repeat that import's command with --midnights times --undo",
             )
     elif options.running_totals or options.later_wins:
         plain = {"running_totals": False, "baseline": False, "later_wins": False}
@@ -76,4 +84,4 @@ def _stored_rows(reading: Values, dry_run: DryRun) -> int | None:
     try:
         return dry_run(reading).unchanged
     except SourceError as error:  # after any other error, the answer is unknown
-        return None if "import_conflict" in error.codes else 0
+        return None if "import_conflict" in error.problems.codes else 0

@@ -19,10 +19,11 @@ from cluster.tables.records import NULLS
 from cluster.tables.table import Conventions
 
 PLACE = "~place"  # the field's name, which no column of a board can have
-RESULT_TIMES = ("timestamp", "date")  # headers that are read only if the rows need times
+UNREAD_TIME = "~time"  # likewise, for times that only order the rows
+_RESULT_TIMES = ("timestamp", "date")  # headers that are read only if the rows need times
 COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "count")}
 _PLACE_FIELD = Field(("place", "rank", "position", "pos", "#"), required=False, is_hint=True)
-_FOR_REDIS_TOO = ("rounding", "replace")
+_FOR_REDIS_TOO = ("rounding", "replace", "update", "add", "sum_rows", "incomplete")
 _REQUIRED_OPTIONS = {
     "partial": "past",
     "id_column": "results",
@@ -36,7 +37,7 @@ _CONFLICTING_OPTIONS = {
     "member": ("member_column", "columns"),
     "count_rows": ("score_column", "columns", "running_totals"),
     "columns": ("score_column", "id_column"),
-    "pages": ("later_wins", "count_rows", "running_totals"),
+    "pages": ("count_rows", "running_totals"),
 }
 
 
@@ -81,10 +82,14 @@ class FileOptions:
     count_rows: bool
     columns: str | None
     running_totals: bool | None
-    baseline: bool
+    baseline: bool | None
     later_wins: bool
     midnights: str | None
     clock_change: str | None
+    period: str | None
+    no_ranks: bool
+    update: bool
+    add: bool
 
     @property
     def is_dated(self) -> bool:
@@ -96,6 +101,11 @@ class FileOptions:
     def adds_rows(self) -> bool:
         """Whether the user means a member's rows to be added up."""
         return any((self.sum_rows, self.count_rows, self.running_totals))
+
+    @property
+    def decides_overlaps(self) -> bool:
+        """Whether an option says what two rows of one member and time mean."""
+        return any((self.sum_rows, self.running_totals, self.pages))
 
     def check_usage(self, in_redis: Sequence[bool]) -> None:
         """Raise UsageError for options that contradict each other. `in_redis` is per source."""
@@ -112,11 +122,12 @@ class FileOptions:
             for other in _CONFLICTING_OPTIONS.get(name, ()):
                 if other in given:
                     raise click.UsageError(f"{_flag(name)} cannot be combined with {_flag(other)}")
-        if self.pages and (self.results or self.sum_rows or any(in_redis)):
-            raise click.UsageError(
-                "--pages cannot be combined with --results, --sum-rows or Redis; for files of dated"
-                " rows that overlap, pass --later-wins"
-            )
+        if self.pages and (self.sum_rows or any(in_redis)):
+            raise click.UsageError("--pages cannot be combined with --sum-rows or Redis")
+        if self.replace and self.add:
+            raise click.UsageError("--add cannot be combined with --replace")
+        if self.results and (self.update or self.add):
+            raise click.UsageError("--update and --add cannot be combined with --results")
         if self.undo and not self.past:
             raise click.UsageError(
                 "--undo requires --past; only an import of the past can be undone"
@@ -132,7 +143,10 @@ class FileOptions:
 
     def check_board(self, validator: Validator) -> None:
         """Raise UsageError for options that do not fit the board."""
-        for name in ("sum_rows", "count_rows", "running_totals"):
+        if self.pages and self.results and not validator.adds_results:
+            raise click.UsageError("--pages cannot be combined with --results; pass --later-wins")
+        keeps_rows = self.results and validator.definition.results is not None
+        for name in ("count_rows", "running_totals", *(() if keeps_rows else ["sum_rows"])):
             if getattr(self, name) and not validator.rule.additive:
                 raise click.UsageError(f"{_flag(name)} requires a board with the rule sum")
         for name in ("columns", "count_rows"):
@@ -167,11 +181,12 @@ class FileOptions:
         if not self.count_rows and not self.columns:
             fields |= self._score_fields(validator)
         if self.columns != "dates":
-            times = ("at", "reached_at", *(RESULT_TIMES if self.is_dated else ()))
+            times = ("at", "reached_at", *(_RESULT_TIMES if self.is_dated else ()))
             headers = (self.at_column,) if self.at_column else times
             is_required = self.is_dated or bool(self.at_column)
             fields["at"] = Field(headers, is_required, "--at-column", (*NULLS, "null"))
-        if not self.is_dated:
+        has_gains = self.is_dated and validator.rule.has_amounts  # whose ranks may be of totals
+        if not (self.no_ranks or self.columns or has_gains):
             fields[PLACE] = _PLACE_FIELD
         if self.id_column:
             fields["key"] = Field((self.id_column,))

@@ -12,8 +12,7 @@ from typing import Any, ClassVar
 from agent.boards.windows.zones import DAY_MS
 from agent.limits import BATCH_ENTRIES_MAX
 from cluster.commands.terminal import CommandError, plural, typed
-from cluster.commands.transfer.importing import NOTHING_COUNTS, Import, Summary
-from cluster.commands.transfer.sources import Source
+from cluster.commands.transfer.importing import SUM_OR_COPIES, SUM_OR_PAGES, Import, Summary
 from cluster.commands.transfer.spool import Row, Spool
 
 SUM_BATCH_ROWS = 4_000
@@ -27,9 +26,6 @@ ONLY_RETRACTION = (
     "this import cannot be undone, because the board keeps results. Wrong rows can only be"
     " retracted one by one, and their IDs can then never be imported again"
 )
-STORED_AS_READ = "the board has these rows as they were read here"
-NEW_BOARD = f"{STORED_AS_READ}; if they are wrong, import them into a new board"
-UNDO_FIRST = f"{STORED_AS_READ}; if they are wrong, first repeat this command with --undo"
 OVERLAPPING_EXPORTS = (
     "for exports that overlap, name all of them, the oldest first, with --later-wins --replace; if"
     " the earlier import was wrong, repeat its command with --undo"
@@ -56,6 +52,7 @@ class PastImport(Import):
     is_partial: bool = False
     has_ids: bool = False
 
+    too_late_remedy = "check the dates"
     missed_detail: ClassVar[str] = "some windows cannot take their rows"
     partial_hint: ClassVar[str] = "pass --partial to import the rows into their other windows"
     kept_score_note: ClassVar[str] = "which is taken to include these rows"
@@ -67,34 +64,19 @@ class PastImport(Import):
         self._stores_sums = self.definition.rule_type.plain_total
         self._scores_kept = Counter[str]()
         self._running: set[str] = set()
-        self._repeats_in_file = False
 
-    def run(self, sources: Iterable[Source], spool: Spool, *, dry_run: bool) -> Summary:
-        """As for any import, but without the advice to pass --past."""
-        summary = super().run(sources, spool, dry_run=dry_run)
-        if NOTHING_COUNTS in summary.warnings:
-            summary.warnings.remove(NOTHING_COUNTS)
-            summary.warnings.append("NO ROW COUNTS: no window accepts any of the dates")
-        if self.doubts and (summary.unchanged or not dry_run):
-            summary.warnings.append(UNDO_FIRST if self._stores_sums else NEW_BOARD)
-        return summary
-
-    def _risks(self) -> list[str]:
-        permanent = [f"The rows would be added to {self.board} permanently."]
-        return super()._risks() + permanent * (not self._stores_sums)
+    def _confirm_risks(self) -> None:
+        if not self._stores_sums:
+            self.confirm(f"The rows would be added to {self.board} permanently.")
 
     def _add(self, spool: Spool, row: Row) -> None:
         if not self._stores_sums or self.has_ids:
             if earlier := spool.add(row):
                 self._resolve(spool, earlier, row)
         elif earlier := spool.add(row, may_repeat=False):
-            if not self._repeats_in_file and not self.sum_rows and earlier.source == row.source:
-                self._repeats_in_file = True
-                self._warnings.append(
-                    f"rows with the same member and time are added up, such as those of"
-                    f" {row.member!r:.60} in {self._place(earlier)} and {self._place(row)}; remove"
-                    " them if they are copies, or else pass --sum-rows"
-                )
+            if not (self.sum_rows or self.pages) and earlier.source == row.source:
+                cause = f"{row.member!r:.60} has another row of this time in line {earlier.line}"
+                self._reject(f"{self._place(row)}: {cause}; {SUM_OR_COPIES}", SUM_OR_PAGES)
             self._combined += 1
             self._combine(spool, earlier, row)
 

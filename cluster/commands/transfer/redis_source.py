@@ -24,33 +24,31 @@ _NUMBER = re.compile(rb"-?\d{1,40}(\.\d+)?")
 
 
 class Selection(NamedTuple):
-    """How to read Redis. `names_url` adds the URL to messages, to tell several sources apart."""
+    """How to read Redis, from `urls` servers. `incomplete` accepts a part of a cluster."""
 
     is_pattern: bool
     skip_invalid: bool
-    names_url: bool
+    urls: int
+    incomplete: bool
 
 
 class RedisSource:
     """The sorted set or hash `key`, or the strings that match it as a pattern."""
 
     def __init__(self, url: str, key: str, validator: Validator, selection: Selection) -> None:
-        self._server = f"{masked(url)}: " if selection.names_url else ""
+        self._server = f"{masked(url)}: " if selection.urls > 1 else ""
         self.name = f"{self._server}Redis {'pattern' if selection.is_pattern else 'key'} {key!r}"
         self.warnings: list[str] = []
         self.skipped = 0
         self.left_out = Counter[str]()
         self.file: Records | None = None
         self.is_renamed = any(validator.prefixes)
+        self.time_column: str | None = None
         self._url = url
         self._key = key
         self._validator = validator
         self._selection = selection
         self._scanned = self._members = 0
-
-    def is_dated(self, row: Row) -> bool:
-        """Redis has no times."""
-        return row.at_ms is not None
 
     def progress(self) -> tuple[int, int]:
         """Return the members read and the size of the key."""
@@ -62,7 +60,7 @@ class RedisSource:
             yield from self._scan(client)
 
     def _scan(self, client: redis.Redis) -> Iterator[Row | InputError]:
-        is_pattern, skip_invalid, _ = self._selection
+        is_pattern, skip_invalid, *_ = self._selection
         skipped, examples = Counter[str](), dict[str, str]()
         for name, value in self._strings(client) if is_pattern else self._fields(client):
             self._scanned += 1
@@ -118,8 +116,8 @@ class RedisSource:
     def _strings(self, client: redis.Redis) -> Iterator[tuple[bytes, Any]]:
         """MGET would fail across cluster slots, and read keys of other types as missing."""
         with suppress(redis.ResponseError):  # the user may lack INFO
-            if client.info("cluster").get("cluster_enabled"):
-                self.warnings.append("only this cluster node was read; import from every primary")
+            if client.info("cluster").get("cluster_enabled") and not self._selection.incomplete:
+                self._require_all_primaries(client)
         keys = client.scan_iter(self._key, count=SCAN_COUNT)
         while batch := [*islice(keys, SCAN_COUNT)]:
             pipeline = client.pipeline(transaction=False)
@@ -127,3 +125,12 @@ class RedisSource:
                 pipeline.get(key)
             pairs = zip(batch, pipeline.execute(raise_on_error=False), strict=True)
             yield from (pair for pair in pairs if pair[1] is not None)  # None: expired since SCAN
+
+    def _require_all_primaries(self, client: redis.Redis) -> None:
+        with suppress(redis.ResponseError):  # the user may lack CLUSTER
+            cluster: Any = client.cluster("info")
+            if int(cluster["cluster_size"]) <= self._selection.urls:
+                return
+        remedy = "name the URL of every primary, or pass --incomplete"
+        message = f"{self.name} matches only the keys of one cluster node; {remedy}"
+        raise InputError(message, ["--incomplete"])

@@ -27,8 +27,9 @@ class Source(Protocol):
     file: Records | None
     is_renamed: bool
 
-    def is_dated(self, row: Row) -> bool:
-        """Whether --results would find a time for a row that was just read."""
+    @property
+    def time_column(self) -> str | None:
+        """The header of the source's times, even if they are not read."""
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each row or its error. Raises InputError if reading cannot continue."""

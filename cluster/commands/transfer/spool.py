@@ -21,6 +21,7 @@ class Row(NamedTuple):
     `line` is 0 for Redis, and `source` is the index of the row's source.
     `read_ms` is `at_ms` before a date was moved into its windows, and `named_data` is `data` if
     `--data-column` selected it. They identify a result, and are what version 0.2.0 stored.
+    A row without `at_ms` has in `read_ms` the time of a column that is not imported, if any.
     `calendar_ms` is the time that version 0.3.0 stored. `time_text` is the cell, for messages.
     """
 
@@ -62,7 +63,6 @@ class Spool:
             " PRIMARY KEY (member, key, part)) WITHOUT ROWID"
         )
         self.added = 0
-        self.has_data = False
 
     def add(self, row: Row, *, may_repeat: bool = True) -> Row | None:
         """Store a row, or return an earlier row that contradicts it or that it may not repeat."""
@@ -72,7 +72,6 @@ class Spool:
             row = row._replace(key=f"import-{row.read_ms}-{sha256(content).hexdigest()[:16]}")
             part = f"{row.at_ms} {row.data} {row.groups}"
         self.added += 1
-        self.has_data |= row.data is not None
         stored = self._database.execute(
             "INSERT INTO rows VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, 1, ?, ?)"
             " ON CONFLICT (member, key, part) DO UPDATE"

@@ -47,11 +47,8 @@ class History(NamedTuple):
 
 
 class Saved(NamedTuple):
-    """`is_guessed` is whether the command's suggestion must lead to the same totals."""
-
     files: list[str]
     options: list[str]
-    is_guessed: bool = True
 
 
 def random_history(random, zone, reset_hour):
@@ -112,7 +109,7 @@ def lifetime_totals_with_a_file_per_day(history):
         plain((day, member, totals[member][index]) for member in totals)
         for index, day in enumerate(days)
     ]
-    return Saved(files, ["--running-totals", "--baseline"], is_guessed=False)
+    return Saved(files, ["--running-totals", "--baseline"])
 
 
 @shape
@@ -200,7 +197,7 @@ def one_file_per_member(history):
         rows = [(day, count) for day, name, count in history.rows() if name == member]
         files.append(table([("date", "views"), *rows]))
         options += ["--member", member]
-    return Saved(files, options, is_guessed=False)
+    return Saved(files, options)
 
 
 @shape
@@ -218,7 +215,7 @@ def one_field_per_member(history):
         for day in history.days()
     ]
     text = "\n".join(map(json.dumps, rows))
-    return Saved([text], ["--columns", "members"], is_guessed=False)
+    return Saved([text], ["--columns", "members"])
 
 
 @shape

@@ -1,7 +1,5 @@
 """A seeded history gives its plain sums in every window, in whichever shape it is saved."""
 
-import json
-import shlex
 from collections import Counter, defaultdict
 from itertools import count
 from random import Random
@@ -61,20 +59,6 @@ async def define(game, history, windows):
     return board
 
 
-async def suggested_command(cli, command):
-    """The command that a user ends up with after one attempt, and after reading its warnings."""
-    result = await cli.call(*command, "--dry-run", "--json")
-    document = json.loads(result.stdout)
-    if result.exit_code:
-        words = shlex.split(document["error"]["command"])[1:]
-        return [word for word in words if word != "--dry-run"]
-    remedies = (each.partition("; pass ")[2] for each in document["warnings"])
-    for remedy in filter(None, remedies):
-        words = remedy.replace(",", "").split()
-        command = [*command, *words[: 2 if words[0] == "--total-row" else 1]]
-    return command
-
-
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("seed", [0, 1])
 async def test_import_equals_plain_sums(agent, game, tmp_path, seed, shape):
@@ -111,6 +95,10 @@ async def check_shape(agent, game, tmp_path, seed, shape):
     await cli.says(*command, "--undo")
     assert not any((await stored_sums(game, board, expected)).values())
 
-    if saved.is_guessed:
-        await cli.says(*await suggested_command(cli, bare))
-        assert await stored_sums(game, board, expected) == expected
+    for options in [], ["--timezone", history.zone.key]:
+        result = await cli.call(*bare, *options)
+        stored = await stored_sums(game, board, expected)
+        if result.exit_code == 0:
+            assert stored == expected
+        else:
+            assert (result.exit_code, any(stored.values())) == (1, False)

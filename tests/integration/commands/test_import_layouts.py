@@ -153,8 +153,12 @@ async def test_times_keep_the_places_as_the_warning_says(game, cli, file):
 async def test_tiers_among_scores_point_to_tier_import(game, cli, file, column):
     board = await new_board(game, "bronze", "gold")
     file.write_text(f"member,score,{column}\nann,50,Gold\n")
-    (warning,) = (await cli.answers("board", "import", board, file, "--window=year"))["warnings"]
-    assert "tier import" in warning
+    command = ("board", "import", board, file, "--window=year")
+    if column == "groups.league":
+        assert "tier import" in await cli.says(*command)
+    else:
+        assert "tier import" in await cli.fails(*command)
+        await cli.says(*command, "--no-groups")
     await cli.says("tier", "import", board, "league", file, "--tier-column", column)
 
     async def seat():
@@ -354,24 +358,30 @@ async def test_best_row_keeps_its_data_and_the_earliest_time(game, cli, file):
     [
         ("best", "date", 60),
         ("latest", "at", 12),
-        ("latest", "note", None),
+        ("latest", "captured", 12),
         ("sum", "at", 72),
-        ("sum", "note", None),
+        ("sum", "captured", 72),
     ],
 )
-async def test_results_are_suggested_only_if_they_work(game, cli, file, rule, column, score):
+async def test_repeated_members_with_times_name_the_option(game, cli, file, rule, column, score):
     board = f"b{next(NUMBERS)}"
     await game.define(board, rule=rule, windows=["year"])
     now_ms = time.time_ns() // 10**6
     rows = f"ann,99,2020-01-01\nann,60,{now_ms}\nann,12,{now_ms}\n"
     file.write_text(f"member,score,{column}\n{rows}")
     error = await cli.fails("board", "import", board, file, "--window=year")
-    assert ("--results" in error) == (score is not None)
-    if score is not None:
-        assert "without --window" in error
-        past = ["--past", "--partial"] if "--past" in error else []  # the year 2020 has expired
-        await cli.says("board", "import", board, file, "--results", *past)
-        assert await scores(game, board, "year") == {"ann": score}
+    assert "without --window" in error
+    options = ["--past", "--partial", "--sum-rows", "--no-running-totals"]  # 2020 has expired
+    await cli.says(
+        "board",
+        "import",
+        board,
+        file,
+        "--at-column",
+        column,
+        *(options if rule == "sum" else ["--results"]),
+    )
+    assert await scores(game, board, "year") == {"ann": score}
 
 
 @pytest.mark.parametrize(
@@ -386,22 +396,21 @@ async def test_results_are_suggested_only_if_they_work(game, cli, file, rule, co
         ('{"Total War": 200, "ann": 110, "bob": 40}', None),
     ],
 )
-async def test_warning_names_a_total_before_the_last_row(game, cli, file, text, total):
+async def test_a_total_before_the_last_row_is_rejected(game, cli, file, text, total):
     file.write_text(text)
     command = ("board", "import", await new_board(game), file, "--dry-run")
-    summary = await cli.answers(*command)
-    assert [repr(total) in warning for warning in summary["warnings"]] == [True] * bool(total)
-    assert await cli.answers(*command, "--total-row", "keep") == summary | {"warnings": []}
+    result = await cli.call(*command)
+    assert (result.exit_code, repr(total) in result.stderr) == ((1, True) if total else (0, False))
+    assert (await cli.answers(*command, "--total-row", "keep"))["warnings"] == []
 
 
 @pytest.mark.parametrize(("column", "second"), [("date", 1), ("date", 2), ("at", 1)])
 async def test_repeated_member_of_a_sum_board_names_the_option(game, cli, file, column, second):
     board = await new_board(game)
     file.write_text(f"member,score,{column}\n/a,1,2026-01-02\n/a,{second},2026-01-01\n")
-    assert "--sum-rows" in (await cli.call("board", "import", board, file)).stderr
-    for replaced in (len(await scores(game, board)), 0):
-        summary = await cli.answers("board", "import", board, file, "--sum-rows")
-        assert len(summary["warnings"]) == summary["replaced"] == replaced
+    assert "--sum-rows" in await cli.fails("board", "import", board, file)
+    for _ in range(2):
+        await cli.says("board", "import", board, file, "--sum-rows")
         assert await scores(game, board) == {"/a": 1 + second}
 
 

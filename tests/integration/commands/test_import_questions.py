@@ -54,8 +54,12 @@ class Board:
         assert result.exit_code == 1, result.output
         return json.loads(result.stdout)["error"]
 
-    async def follow(self, error):
-        return await self.cli.answers(*shlex.split(error["command"])[1:])
+    async def follow(self, error, *answers):
+        """Run the printed command, with one answer in place of each placeholder."""
+        words = shlex.split(error["command"])[1:]
+        assert len(questions(error)) == len(answers)
+        words = [word for word in words if not word.startswith("<")]
+        return await self.cli.answers(*words, *shlex.split(" ".join(answers)))
 
     async def scores(self, window="all"):
         file = self._folder / "export.jsonl"
@@ -69,28 +73,115 @@ def board(cli, tmp_path):
     return Board(cli, tmp_path)
 
 
+def questions(error):
+    """The answers of each placeholder in the printed command."""
+    words = shlex.split(error["command"])
+    return [word[1:-1].split(" | ") for word in words if word.startswith("<")]
+
+
 def days(member, *scores, first=1):
     return "".join(f"2039-11-{day:02},{member},{n}\n" for day, n in enumerate(scores, first))
 
 
-async def test_running_totals_cause_a_warning_and_the_dry_run_shows_their_sum(board):
+RISING = HEADER + days("ann", *range(10, 201, 10))
+FORTNIGHTS = [
+    HEADER + days("ann", *[5, 1] * 7),
+    HEADER + days("ann", *[1, 5] * 6, 1, first=8),
+]
+SNAPSHOTS = "Team,Points,captured_time\n" + "".join(
+    f"red,{10 * day},2039-11-{day:02} 21:00\n" for day in (3, 1, 4, 2)
+)
+TEAMS = "--member-column Team --score-column Points"
+LAST_TOTAL = "--running-totals --at-column captured_time"
+TOTAL_FIRST = "member,score\nTotal,150\nann,110\nbob,40\n"
+LAPS = "pos,member,score\n1,ivy,61.234\n2,noor,62.1\n"
+
+
+@pytest.mark.parametrize(
+    ("texts", "options", "answer", "expected"),
+    [
+        (RISING, "--past", "--running-totals", {"ann": 200}),
+        (RISING, "--past", "--no-running-totals", {"ann": 2_100}),
+        (FORTNIGHTS, "--past", "--later-wins", {"ann": 60}),
+        (FORTNIGHTS, "--past", "--sum-rows", {"ann": 79}),
+        (TOTAL_FIRST, "", "--total-row skip", {"ann": 110, "bob": 40}),
+        (TOTAL_FIRST, "", "--total-row keep", {"Total": 150, "ann": 110, "bob": 40}),
+        (
+            "member,score\nann,61\nbob,63\nTotal,62\n",
+            "",
+            "--total-row skip",
+            {"ann": 61, "bob": 63},
+        ),
+        (SNAPSHOTS, TEAMS, LAST_TOTAL, {"red": 40}),
+        (SNAPSHOTS, f"{TEAMS} --sum-rows", "--no-running-totals", {"red": 100}),
+        (LAPS, "", "--no-ranks", {"ivy": 61.234, "noor": 62.1}),
+        ("member,score\nann,5\nann,5\n", "", "--sum-rows", {"ann": 10}),
+        ("member,score\nann,5\nann,5\n", "", "--pages", {"ann": 5}),
+        (HEADER + days("ann", 5) * 2, "--past", "--sum-rows", {"ann": 10}),
+        (HEADER + days("ann", 5) * 2, "--past", "--pages", {"ann": 5}),
+        (HEADER + days("ann", 900, 910), "--past --running-totals", "--baseline", {"ann": 10}),
+        (HEADER + days("ann", 900, 910), "--past --running-totals", "--no-baseline", {"ann": 910}),
+        (f"{HEADER}2039-W41,ann,1\n", "--past", "--period day", {"ann": 1}),
+        (f"{HEADER}2039-08-01,ann,2\n2039-09-01,ann,1\n", "--past", "--period day", {"ann": 3}),
+    ],
+    ids=lambda value: value if isinstance(value, str) and value.startswith("--") else "",
+)
+async def test_a_doubt_is_an_error_until_it_is_answered(board, texts, options, answer, expected):
+    await board.define(f"{DAYS} --decimals 3")
+    error = await board.refusal(texts, options)
+    (answers,) = questions(error)
+    assert answer in answers
+    assert await board.scores() == {}
+    await board.follow(error, answer)
+    assert await board.scores() == expected
+
+
+@pytest.mark.parametrize("options", ["--order low", "--order low --window day"])
+async def test_ranks_that_agree_with_the_scores_need_no_option(board, options):
+    await board.define(f"--window all --decimals 3 {options}", rule="best")
+    await board.load(f"{LAPS}1,eve,50\n2,dan,55\n", "")
+    assert len(await board.scores()) == 4
+
+
+async def test_a_year_and_a_number_may_be_a_week_or_a_month(board):
+    await board.define(f"--window all --window year,{KEPT}")
+    text = "Year week,member,score\n203902,ann,5\n203903,ann,3\n"
+    error = await board.refusal(text, "--past --at-column 'Year week'")
+    assert questions(error) == [["--period month", "--period week"]]
+    await board.follow(error, "--period month")
+    error = await board.refusal(text, "--past --at-column 'Year week' --period week")
+    assert "--period month --undo" in error["hint"]
+    assert await board.scores() == {"ann": 8}
+
+
+async def test_weeks_as_numbers(board):
+    await board.define(f"--window all --window week,{KEPT}")
+    await board.load(f"{HEADER}203902,ann,5\n203940,ann,3\n", "--past --period week")
+    assert await board.scores("week:2039-W02") == {"ann": 5}
+    assert await board.scores("week:2039-W40") == {"ann": 3}
+
+
+async def test_an_import_in_which_no_row_counts_fails(board):
+    await board.define("--window day", rule="best")
+    error = await board.refusal(HEADER + days("ann", 5), "--results")
+    assert "--past" in error["errors"][0]
+
+
+async def test_a_total_below_the_imported_history_needs_an_option(board):
     await board.define()
-    text = HEADER + days("ann", 12, 24, 37)
-    preview = await board.cli.says(*board.command(text, "--past --dry-run"))
-    assert "--running-totals" in preview
-    assert "'ann' 73" in preview
-    assert (await board.load(text, "--past --dry-run --no-running-totals"))["warnings"] == []
-    assert (await board.load(text, "--past --running-totals"))["warnings"] == []
-    assert await board.scores() == {"ann": 37}
-    assert await board.scores("day:2039-11-03") == {"ann": 13}
+    await board.load(HEADER + days("ann", 700) + days("bob", 9))
+    await board.load("member,score\nbob,20\n", "")
+    error = await board.refusal("member,score\nann,30\n", "")
+    assert await board.scores() == {"ann": 700, "bob": 20}
+    await board.follow(error, "--update")
+    assert await board.scores() == {"ann": 30, "bob": 20}
 
 
 async def test_running_totals_that_start_high_fall_and_continue(board):
     await board.define(f"{DAYS} --decimals 2")
     text = HEADER + days("ann", 9000.1, 9000.3, 9000.3, 9000.2)
-    fall, start = (await board.load(text, "--past --running-totals --dry-run"))["warnings"]
-    assert ("--baseline" in start, "9000.3 to 9000.2" in fall) == (True, True)
     summary = await board.load(text, "--past --running-totals --baseline")
+    assert "9000.3 to 9000.2" in summary["warnings"][0]
     assert (summary["rows"], summary["imported"], summary["no_gain"]) == (4, 2, 2)
     assert await board.scores("day:2039-11-03") == {}
     following = HEADER + days("ann", 9000.2, 9005, first=4)
@@ -103,12 +194,6 @@ async def test_running_totals_of_columns(board):
     text = "date,member,wins,goals\n2039-11-01,ann,1,9\n2039-11-02,ann,3,17\n"
     await board.load(text, "--past --running-totals")
     assert await board.scores() == {"ann": {"wins": 3, "goals": 17}}
-
-
-async def test_a_second_file_of_running_totals_causes_a_warning(board):
-    await board.define()
-    text = HEADER + days("ann", 900, 1100, 1300, first=4)
-    assert "--baseline" in (await board.load(text, "--past --running-totals"))["warnings"][0]
 
 
 async def test_replace_repairs_running_totals_on_days_without_a_gain_too(board):
@@ -136,11 +221,12 @@ async def test_hourly_running_totals_across_a_clock_change(board):
     assert await board.scores() == {"ann": 30}
 
 
-async def test_a_latest_board_warns_of_a_repeated_hour(board):
+async def test_a_latest_board_rejects_a_repeated_hour(board):
     await board.define(NEW_YORK, rule="latest")
     text = f"{HEADER}2039-11-06 01:45,ann,10\n2039-11-06 01:15,ann,20\n"
-    summary = await board.load(text, "--past --timezone America/New_York --dry-run")
-    assert "clock change repeats" in summary["warnings"][0]
+    error = await board.refusal(text, "--past --timezone America/New_York")
+    await board.follow(error, "--clock-change later")
+    assert await board.scores() == {"ann": 10}
 
 
 @pytest.mark.parametrize(
@@ -152,7 +238,7 @@ async def test_a_latest_board_warns_of_a_repeated_hour(board):
 )
 async def test_kept_results_do_not_count_again_in_another_shape(board, first, texts, option):
     await board.define(f"--window month,{KEPT} --keep-results")
-    await board.load(HEADER + first)
+    await board.load(HEADER + first, "--past --no-running-totals")
     before = await board.scores("month")
     error = await board.refusal([HEADER + text for text in texts], f"--past {option}")
     assert "new board" in error["hint"]
@@ -166,7 +252,7 @@ async def test_corrected_midnights_do_not_add_to_an_import_as_times(board, repla
     corrected = MIDNIGHTS.replace(",5", ",6").replace(",3", ",4")
     options = f"--past --midnights dates {replace}"
     assert "--undo" in (await board.refusal(corrected, options))["hint"]
-    await board.load(MIDNIGHTS, "--past --undo")
+    await board.load(MIDNIGHTS, "--past --midnights times --undo")
     await board.load(MIDNIGHTS, options)
     await board.load(corrected, "--past --midnights dates --replace")
     assert await board.scores() == {"ann": 6, "bob": 4}
@@ -196,8 +282,8 @@ async def test_a_year_beside_its_months_is_rejected(board):
 async def test_two_running_totals_of_one_time_need_an_option(board):
     await board.define()
     text = HEADER + days("ann", 1, 5) + days("ann", 2, 8)
-    (error,) = (await board.refusal(text, "--past --running-totals"))["errors"]
-    assert "--later-wins" in error
+    error = await board.refusal(text, "--past --running-totals")
+    assert questions(error) == [["--later-wins", "--sum-rows"]]
     for option, total in (("--sum-rows", 13), ("--later-wins", 8)):
         preview = await board.load(text, f"--past --running-totals --dry-run {option}")
         assert preview["largest"] == [{"member": "ann", "score": total}]
@@ -227,7 +313,8 @@ async def test_shapes_apply_to_an_import_of_totals(board, text, options, expecte
 async def test_counters_get_one_command_too(board, tmp_path):
     (file := tmp_path / "hits.txt").write_text('page,hits\n/a,"1,200"\n/b,3\nTotal,"1,203"\n')
     result = await board.cli.call("counters", "import", file, "--json")
-    await board.follow(json.loads(result.stdout)["error"])
+    columns = "--member-column page", "--score-column hits --decimal-mark . --total-row skip"
+    await board.follow(json.loads(result.stdout)["error"], *columns)
     listed = await board.cli.answers("counters", "list")
     assert {row["name"]: row["value"] for row in listed["counters"]} == {"/a": 1200, "/b": 3}
 
@@ -236,7 +323,7 @@ async def test_counters_get_one_command_too(board, tmp_path):
 async def test_overlapping_exports_name_the_option(board, keeps):
     await board.define(f"--window month,{KEPT} {keeps}")
     files = [HEADER + days("ann", 5, 3, 1), HEADER + days("ann", 3, 4, 2, first=2)]
-    assert "--later-wins" in (await board.load(files, "--past --dry-run"))["warnings"][0]
+    assert "--later-wins" in (await board.refusal(files))["errors"][0]
     summary = await board.load(files, "--past --later-wins")
     assert (summary["rows"], summary["imported"], summary["overwritten"]) == (6, 4, 2)
     assert (await board.load(files, "--past --later-wins"))["unchanged"] == 4
@@ -261,7 +348,7 @@ async def test_midnights_that_would_move_need_an_option(board, windows):
     await board.define(windows)
     error = await board.refusal(MIDNIGHTS)
     assert await board.scores() == {}
-    await board.follow(error)
+    await board.follow(error, "--midnights dates")
     assert await board.scores("day:2039-11-01") == {"ann": 5}
 
 
@@ -274,18 +361,15 @@ async def test_midnights_that_stay_on_their_date_need_no_option(board):
 async def test_midnights_of_utc_with_another_offset_are_dates_too(board):
     await board.define(NEW_YORK)
     text = f"{HEADER}2039-11-01 05:30+05:30,ann,5\n2039-11-01 07:00+05:30,bob,3\n"
-    summary = await board.load(text, "--past --midnights dates --timezone America/New_York")
-    assert ["07:00+05:30' is not a midnight" in each for each in summary["warnings"]] == [
-        True,
-        False,
-    ]
+    await board.load(text, "--past --midnights dates --timezone America/New_York")
     assert await board.scores("day:2039-11-01") == {"ann": 5}
 
 
-async def test_the_midnight_of_an_hourly_export_is_only_a_warning(board):
+async def test_the_midnight_of_an_hourly_export_needs_an_option(board):
     await board.define(NEW_YORK)
-    doubt, advice = (await board.load(MIDNIGHTS.replace("11-03", "11-01")))["warnings"]
-    assert ("--midnights" in doubt, "--undo" in advice) == (True, True)
+    await board.follow(
+        await board.refusal(MIDNIGHTS.replace("11-03", "11-01")), "--midnights times"
+    )
     assert await board.scores("day:2039-10-31") == {"ann": 5, "bob": 3}
 
 
@@ -320,7 +404,7 @@ async def test_every_error_about_a_time_quotes_its_cell(board, cells):
     assert repr(cells[0]) in error["errors"][0]
 
 
-@pytest.mark.parametrize("cell", ["2039-10", "203910", "10/2039", "Oct 2039", "2039M10", "Oct-39"])
+@pytest.mark.parametrize("cell", ["2039-10", "10/2039", "Oct 2039", "2039M10", "Oct-39"])
 async def test_spellings_of_a_month(board, cell):
     await board.define(f"--window month,{KEPT},zone=Asia/Tokyo,reset_hour=4")
     await board.load(f"{HEADER}{cell},ann,5\n", "--past --timezone UTC")
@@ -346,13 +430,6 @@ async def test_shorter_windows_can_be_added_after_an_import_of_months(board):
     await board.cli.says("board", "update", board.name, "--window", "day")
     await board.cli.says("add", board.name, "ann", 1)
     assert (await board.scores("month"), await board.scores()) == ({"ann": 3}, {"ann": 8})
-
-
-@pytest.mark.parametrize("cells", [["2039-08-01", "2039-09-01"], ["2039-W41"]])
-async def test_dates_that_may_be_periods_cause_a_warning(board, cells):
-    await board.define()
-    summary = await board.load(HEADER + "".join(f"{cell},ann,1\n" for cell in cells))
-    assert "windows of day" in summary["warnings"][0]
 
 
 @pytest.mark.parametrize(
@@ -443,51 +520,57 @@ async def test_printed_tables_are_rejected(board, text):
     assert "psql --csv" in (await board.refusal(text, ""))["errors"][0]
 
 
-async def test_one_message_has_every_question_and_a_command_that_works(board):
+async def test_one_message_has_every_question_and_no_token(board):
     await board.define(NEW_YORK)
-    text = 'Date,Page,Views\n11/1/2039, /home,"1,234"\n11/2/2039,/a,2\nTotal,,"1,236"\n'
-    result = await board.cli.call(*board.command(text, "--past"))
-    assert result.exit_code == 1
-    *questions, command = result.stderr.splitlines()
-    for option in ("member-column", "score-column", "spaces", "decimal-mark", "date-order"):
-        assert f"--{option}" in "".join(questions)
-    assert await board.scores() == {}
-    await board.cli.says(*shlex.split(command)[1:])
-    assert await board.scores("day:2039-11-01") == {"/home": 1234}
+    rows = '11/1/2039, /home,"1,234"\n11/2/2039,/a,2\n11/3/2039,/a,many\nTotal,,"1,236"\n'
+    error = await board.refusal(HEADER + rows, "--past --token do-not-print")
+    options = {answers[0].split()[0] for answers in questions(error)}
+    assert options == {"--spaces", "--decimal-mark", "--date-order", "--timezone", "--total-row"}
+    assert "'many' is not a number" in "".join(error["errors"])
+    assert "do-not-print" not in json.dumps(error)
 
 
 @pytest.mark.parametrize(
-    ("text", "expected"),
+    ("text", "options", "first_values", "asked"),
     [
-        ("date,views\n2039-11-01,5\n2039-11-02,3\n", {"FILE": 8}),
-        ("2039-11-01,ann,5\n2039-11-02,ann,3\n", {"ann": 8}),
-        ("date,ann,bob\n2039-11-01,5,1\n2039-11-02,3,1\n", {"ann": 8, "bob": 2}),
-        ("date,visitors,pageviews\n2039-11-01,2,5\n2039-11-02,1,3\n", {"FILE": 8}),
-        ("date,location,cases\n" + days("Peru", 5, 3, 4), {"Peru": 12}),
-        ("date,player,xp\n" + days("a", 1, 2, 3, 4) + days("b", 5, 6, 7, 9), {"a": 4, "b": 9}),
-        ("id,user_id,created_at\n1,7,2039-11-01 09:00\n2,7,2039-11-01 09:05\n", {"7": 2}),
-        ("Day,Weekday,Views\n2039-11-01,Tue,5\n2039-11-02,Wed,3\n2039-11-03,Thu,4\n", {"FILE": 12}),
-        ('{"items": [{"article": "A", "timestamp": "2039110100", "views": 5}]}', {"A": 5}),
         (
-            '{"ann": {"2039-11-01": 5, "2039-11-02": 3}, "bob": {"2039-11-02": 1}}',
-            {"ann": 8, "bob": 1},
+            "Id,RecordedAt,Clock,StepCount\n7,2039-11-01,09:00,50\n7,2039-11-02,10:00,30\n",
+            "--past",
+            "'Clock' starts with '09:00', '10:00'",
+            {"--member-column COLUMN", "--score-column COLUMN", "--at-column COLUMN"},
+        ),
+        (
+            "Rank,Name,Games,Final\n1,ann,3,90\n",
+            "",
+            "'Final' starts with '90'",
+            {"--member-column COLUMN", "--score-column COLUMN"},
+        ),
+        (
+            "date,page,score\n11/1/2039,/a,3\n",
+            "--past",
+            "'page' starts with '/a'",
+            {"--member-column COLUMN", "--date-order dmy"},
         ),
     ],
 )
-async def test_the_suggested_columns(board, text, expected):
+async def test_columns_are_shown_and_not_guessed(board, text, options, first_values, asked):
     await board.define()
-    error = await board.refusal(text)
-    await board.follow(error)
-    name = shlex.split(error["command"])[4].rpartition("/")[2].removesuffix(".txt")
-    assert await board.scores() == {key.replace("FILE", name): n for key, n in expected.items()}
+    error = await board.refusal(text, options)
+    assert first_values in "".join(error["errors"])
+    assert {answers[0] for answers in questions(error)} == asked
+    unedited = await board.cli.call(*shlex.split(error["command"])[1:])
+    assert (unedited.exit_code, await board.scores()) == (2, {})
 
 
-async def test_the_message_includes_problems_without_an_option_and_no_token(board):
-    await board.define()
-    text = "date,page,score\n2039-11-01,ann,5\n2039-11-02,ann,many\n"
-    error = await board.refusal(text, "--past --token do-not-print")
-    assert "'many' is not a number" in error["errors"][-1]
-    assert "do-not-print" not in json.dumps(error)
+@pytest.mark.parametrize(
+    ("header", "ending"),
+    [("Time (UTC)", "--timezone UTC"), ("Time (UTC+2)", "'<--timezone ZONE>'")],
+)
+async def test_the_command_has_only_a_zone_that_the_file_states(board, header, ending):
+    await board.define(NEW_YORK)
+    text = f"{header},member,score\n2039-11-02 01:00,ann,5\n"
+    error = await board.refusal(text, f"--past --at-column '{header}'")
+    assert error["command"].endswith(ending)
 
 
 @pytest.mark.parametrize(
@@ -499,31 +582,41 @@ async def test_the_message_includes_problems_without_an_option_and_no_token(boar
         ("member,Jan,Feb\nann,5,3\n", "--columns dates", "'Jan'"),
         (HEADER + days("ann", 5), "--running-totals --baseline", "no row"),
         (HEADER + days("ann", 5), "--member-column pgae", "'pgae'"),
+        (HEADER + days("Europe", 5), "--skip-member europe", "'europe'"),
     ],
 )
 async def test_a_mistaken_option_is_explained(board, text, options, advice):
     await board.define()
     error = await board.refusal(text, f"--past {options}")
     assert advice in error["errors"][0]
-    assert "command" not in error
 
 
-async def test_a_misspelled_date_among_the_headers_causes_a_warning(board):
+async def test_a_misspelled_date_among_the_headers_is_rejected(board):
     await board.define()
     text = "member,Lat,2039-11-01,2039-11-31\nann,1.5,5,3\n"
-    (warning,) = (await board.load(text, "--past --columns dates"))["warnings"]
-    assert warning.endswith(": '2039-11-31'")
+    error = await board.refusal(text, "--past --columns dates")
+    assert "not dates: '2039-11-31'" in error["errors"][0]
+    await board.follow(error, "--skip-member 2039-11-31")
+    assert await board.scores() == {"ann": 5}
 
 
-async def test_a_terminal_asks_before_it_writes_a_doubtful_file(board, monkeypatch):
+async def test_a_terminal_rejects_a_doubtful_file_like_a_script(board, monkeypatch):
     await board.define()
     monkeypatch.setattr(board_import_run, "is_interactive", lambda _as_json: True)
     command = board.command(HEADER + days("ann", 12, 24, 37), "--past")
-    result = await board.cli.call(*command)  # its input is empty, which cancels
-    assert (result.exit_code, "Continue?" in result.stdout) == (1, True)
+    for options in [], ["--yes"]:
+        result = await board.cli.call(*command, *options)
+        assert (result.exit_code, "Continue?" in result.stdout) == (1, False)
     assert await board.scores() == {}
-    await board.cli.says(*command, "--yes")
-    assert await board.scores() == {"ann": 73}
+
+
+@pytest.mark.parametrize("options", ["--past", "--past --columns members"])
+@pytest.mark.parametrize(
+    "text", ["date,member,score\n2039-11-01,%sx,5\n", "date,a\n2039-11-01,%sx\n"]
+)
+async def test_a_long_cell_of_spaces_is_rejected(board, text, options):
+    await board.define()
+    assert (await board.refusal(text % (" " * 600_000), options))["count"] > 0
 
 
 async def test_memory_does_not_grow_with_the_file(board):

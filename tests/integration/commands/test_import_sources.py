@@ -1,7 +1,6 @@
 """Imports from several sources, and what an import reports about existing values."""
 
 import json
-import shlex
 from collections import Counter
 from contextlib import AsyncExitStack
 from functools import partial
@@ -80,7 +79,7 @@ def scores(agent, board, prefix=""):
     return {row["member"].removeprefix(prefix): row["score"] for row in rows}
 
 
-async def test_separate_imports_replace_and_suggest_the_sum(agent, cli, servers, name):
+async def test_a_second_source_for_the_same_members_is_rejected(agent, cli, servers, name):
     eu, us = servers
     counts = {eu: Counter({f"{n}": 700 for n in range(2_100)}, same=4)}
     counts[us] = Counter({f"{n}": 30 for n in range(1_000, 2_200)}, same=4)
@@ -88,16 +87,16 @@ async def test_separate_imports_replace_and_suggest_the_sum(agent, cli, servers,
         await client.mset({name + key: value for key, value in counts[url].items()})
     command = ("counters", "import", "--redis-pattern", f"{name}*")
     assert (await cli.answers(*command, eu))["replaced"] == 0
-    for options, value in ((["--dry-run"], 700), ([], 30)):
-        summary = await cli.answers(*command, us, *options)
-        (warning,) = summary["warnings"]
-        assert (summary["replaced"], scores(agent, "counters", name)["1000"]) == (1_100, value)
-        assert f"'{name}1000' (700 -> 30)" in warning
-        assert "hunter2" not in warning
-    suggested = warning.rpartition("tallyring ")[2].replace("EARLIER_SOURCE", eu)
+    for options in (["--dry-run"], []):
+        error = await cli.fails(*command, us, *options)
+        assert f"'{name}1000' has 700 from an earlier import, which 30 would replace" in error
+        assert "hunter2" not in error
+        assert scores(agent, "counters", name) == counts[eu]
+    assert (await cli.answers(*command, us, "--update"))["replaced"] == 1_100
+    assert scores(agent, "counters", name)["1000"] == 30
     await cli.says("counter", f"{name}same", "--by", 1)
     for replaced in (1_101, 0):
-        summary = await cli.answers(*shlex.split(suggested.replace("***", "old:hunter2")))
+        summary = await cli.answers(*command, eu, us, "--update")
         assert (summary["replaced"], summary["combined"]) == (replaced, 1_101)
         assert summary["rows"] == summary["imported"] + summary["unchanged"] + 1_101 == 3_302
         assert scores(agent, "counters", name) == counts[eu] + counts[us] + Counter(same=1)
@@ -111,23 +110,26 @@ async def test_sources_combine_by_rule(agent, cli, servers, saved, name, rule, e
     eu, us = servers.values()
     await eu.zadd(f"{name}:eu", {"ann": 700.1, "bob": 1})
     await us.hset(f"{name}:us", mapping={"ann": 30.2, "cy": 2})
-    file = saved("member,xp\nann,50\nann,50\n")
+    file = saved("member,xp\nann,50\n")
     options = f"--redis-key={name}:eu --redis-key={name}:us --window=week --score-column=xp"
     for sources in ([*servers, file], [file, *servers]):
         await cli.says("board", "import", name, *sources, *options.split())
         assert scores(agent, name) == {"ann": expected, "bob": 1, "cy": 2}
 
 
-async def test_lowered_records_are_reported(agent, cli, saved, name):
+async def test_lowering_an_imported_record_needs_an_option(agent, cli, saved, name):
     await cli.says("board", "define", name, "--rule=best")
     for member, score in {"bob": 100, "cy": 900}.items():
         entry = {"member": member, "score": score}
         Api(agent.url, None, False).send("POST", f"/v1/boards/{name}/entries", {"entries": [entry]})
-    for score in (700, 30):
+    for score in (600, 700):
         file = saved(json.dumps(dict.fromkeys(("ann", "bob", "cy"), score)))
-        summary = await cli.answers("board", "import", name, file)
+        await cli.says("board", "import", name, file)
+    file = saved(json.dumps(dict.fromkeys(("ann", "bob", "cy"), 30)))
+    assert "--update" in await cli.fails("board", "import", name, file)
+    assert scores(agent, name) == {"ann": 700, "bob": 700, "cy": 900}
+    summary = await cli.answers("board", "import", name, file, "--update")
     assert (summary["replaced"], scores(agent, name)) == (2, {"ann": 30, "bob": 100, "cy": 900})
-    assert f"board import {name} EARLIER_SOURCE '{file}'" in summary["warnings"][0]
 
 
 async def test_latest_needs_times_to_choose(agent, cli, saved, name):
@@ -157,7 +159,7 @@ async def test_conflicts_between_sources_write_nothing(agent, cli, saved, name):
     assert (ann["score"], ann["groups"]) == (63, {"land": "de"})
 
 
-@pytest.mark.parametrize(("options", "total"), [([], 17), (["--id-column=id"], 12)])
+@pytest.mark.parametrize(("options", "total"), [(["--sum-rows"], 17), (["--id-column=id"], 12)])
 async def test_results_are_read_as_one_file(agent, cli, saved, name, options, total):
     await cli.says("board", "define", name, "--rule=sum", "--keep-results", "--window=week")
     text = f"id,member,score,at\nr1,ann,5,{EARLY}\n"
@@ -180,16 +182,16 @@ async def test_repeated_source_is_rejected(agent, cli, servers, saved, name):
         assert "hunter2" not in error
     assert (await cli.call(*command, eu, file, key, "--redis-key=other")).exit_code == 2
     assert scores(agent, "counters", name) == {}
-    assert "same rows" in await cli.says(*command, eu, us, key)
+    assert "--sum-rows" in await cli.fails(*command, eu, us, key)
+    await cli.says(*command, eu, us, key, "--sum-rows")
     assert scores(agent, "counters", name) == {"home": 14}
 
 
-async def test_last_key_applies_to_a_single_source(agent, cli, servers, name):
+async def test_two_keys_for_a_single_source_are_rejected(agent, cli, servers, name):
     (url, client), _ = servers.items()
     await client.hset(name, name, 7)
     outcome = await cli.call("counters", "import", url, "--redis-key=other", f"--redis-key={name}")
-    assert (outcome.exit_code, name in outcome.stderr) == (0, True)
-    assert scores(agent, "counters", name) == {"": 7}
+    assert (outcome.exit_code, scores(agent, "counters", name)) == (2, {})
 
 
 @pytest.mark.parametrize("read", ["counters list --prefix", "counters get", "counter", "export"])
@@ -207,8 +209,7 @@ async def test_own_output_does_not_count_twice(agent, cli, saved, name, read):
     assert scores(agent, "counters", name) == {"": 500}
     assert not (await cli.answers("counters", "import", plain))["warnings"]
     assert scores(agent, "counters", name) == {"": 1_000}
-    if read != "export":
-        assert "count twice" in await cli.says("counters", "import", file, "--dry-run")
+    assert "count twice" in await cli.fails("counters", "import", file, "--dry-run")
     await cli.says("counters", "import", file, "--replace")
     assert scores(agent, "counters", name) == {"": 500}
 
@@ -225,7 +226,9 @@ async def test_outdated_list_does_not_count_twice(agent, cli, saved, name, chang
     assert scores(agent, "counters", name) == {"": 500 + change}
 
 
-async def test_outdated_page_is_rejected_only_by_its_own_window(agent, cli, saved, name):
+async def test_outdated_page_or_export_adds_to_live_entries_only_on_request(
+    agent, cli, saved, name
+):
     for board in (name, other := f"{name}b"):
         await cli.says("board", "define", board, "--rule=sum")
         await cli.says("add", board, "ann", 500)
@@ -234,8 +237,8 @@ async def test_outdated_page_is_rejected_only_by_its_own_window(agent, cli, save
     for board in (name, other):
         await cli.says("add", board, "ann", 1)
     assert "count twice" in await cli.fails("board", "import", name, page)
-    assert "count twice" in await cli.says("board", "import", name, export, "--dry-run")
-    await cli.says("board", "import", other, page)
+    assert "count twice" in await cli.fails("board", "import", name, export)
+    await cli.says("board", "import", other, page, "--add")
     assert (scores(agent, name), scores(agent, other)) == ({"ann": 501}, {"ann": 1_001})
 
 
@@ -274,14 +277,14 @@ async def has_changed(read, earlier):
     return await read() != earlier
 
 
-async def test_list_without_an_origin_is_rejected_only_if_equal(agent, cli, saved, name):
+async def test_list_without_an_origin_needs_an_option(agent, cli, saved, name):
     await cli.says("counter", name, "--by", 100)
     listing = await cli.answers("counters", "list", "--prefix", name)
     del listing["origin"]
     command = ("counters", "import", saved(json.dumps(listing)))
-    assert "`as_of`" in await cli.fails(*command)
     await cli.says("counter", name, "--by", -40)
-    assert "count twice" in await cli.says(*command)
+    assert "count twice" in await cli.fails(*command)
+    await cli.says(*command, "--add")
     assert scores(agent, "counters", name) == {"": 160}
 
 
@@ -290,7 +293,7 @@ async def test_list_from_before_the_ring_was_recreated_is_added(agent, cli, save
     listing = await cli.answers("counters", "list", "--prefix", name)
     listing["as_of"]["eu"] = "2024-06-01T00:00:00.000Z"
     await cli.says("counter", name, "--by", 1)
-    await cli.says("counters", "import", saved(json.dumps(listing)))
+    await cli.says("counters", "import", saved(json.dumps(listing)), "--add")
     assert scores(agent, "counters", name) == {"": 1_001}
 
 
@@ -302,7 +305,7 @@ async def test_page_from_before_a_reset_is_added(agent, cli, saved, name):
     assert "count twice" in await cli.fails("board", "import", name, page)
     await cli.says("board", "reset", name, "--yes")
     await cli.says("add", name, "ann", 400)
-    await cli.says("board", "import", name, page)
+    await cli.says("board", "import", name, page, "--add")
     assert scores(agent, name) == {"ann": 900}
 
 
@@ -335,12 +338,11 @@ async def test_member_on_two_pages_counts_once(agent, cli, saved, name, form, la
         for rows in ({"ann": 900, "bob": 500}, {"bob": later, "cy": 7})
     ]
     command, files = ("counters", "import"), [*map(saved, texts)]
-    assert not (await cli.answers(*command, *files, "--sum-rows"))["warnings"]
-    (warning,) = (await cli.answers(*command, *files))["warnings"]
-    assert "--pages" in warning
+    assert "--pages" in await cli.fails(*command, *files)
+    await cli.says(*command, *files, "--sum-rows")
     assert scores(agent, "counters", name)["bob"] == 500 + later
     for sources in (files, [saved("".join(texts))]):
-        summary = await cli.answers(*command, *sources, "--pages")
+        summary = await cli.answers(*command, *sources, "--pages", "--update")
         assert scores(agent, "counters", name) == {"ann": 900, "bob": later, "cy": 7}
     assert (summary["duplicates"], summary["warnings"]) == (1, [])
     assert (await cli.call(*command, *files, "--pages", "--sum-rows")).exit_code == 2
@@ -352,8 +354,7 @@ async def test_warnings_precede_the_write(agent, cli, saved, name, monkeypatch):
         "cluster.commands.board_import_run.say",
         lambda *_, **__: stored.append(scores(agent, "counters", name)),
     )
-    files = [saved(f"name,value\nbob,500\n{other},7\n") for other in ("ann", "cy")]
-    await cli.says("counters", "import", *files, "--prefix", name)
+    await cli.says("counters", "import", saved("name,value\nbob,500\nBob,7\n"), "--prefix", name)
     assert stored == [{}]
 
 

@@ -168,8 +168,9 @@ async def test_expired_rows_stop_the_import_unless_it_is_partial(board):
 async def test_an_edited_file_needs_replace_and_keeps_live_entries(board):
     await board.define("--rule sum --window all --window day,certify=false")
     await board.cli.says("add", board.name, "ann", 100)
-    summary = await board.load("2040-03-01,ann,2\n2040-03-02,ann,1\n" + "2040-03-03,ann,4\n" * 2)
-    assert (summary["imported"], summary["combined"], len(summary["warnings"])) == (3, 1, 1)
+    rows = "2040-03-01,ann,2\n2040-03-02,ann,1\n" + "2040-03-03,ann,4\n" * 2
+    summary = await board.load(rows, "--sum-rows")
+    assert (summary["imported"], summary["combined"], summary["warnings"]) == (3, 1, [])
     edited = "2040-03-01,ann,1\n2040-03-03,ann,4\n2040-03-03,bob,9\n"
     (error,) = (await board.refusal(edited))["errors"]
     assert "--replace" in error
@@ -185,7 +186,7 @@ async def test_an_edited_file_needs_replace_and_keeps_live_entries(board):
         ("sum", "01/03/2040,ann,1\n", ["--past"], "--date-order"),
         ("sum", "2040-03-01,bob,1\n2040-03-05,ann,1\n", ["--past"], ".csv:3"),
         ("sum", "2040-03-01,ann,1\n", ["--results"], "--past"),
-        ("sum", "2040-03-01,ann,1\n2040-03-02,ann,2\n", [], "--results --past"),
+        ("sum", "2040-03-01,ann,1\n2040-03-02,ann,2\n", [], "--past --at-column date"),
         ("best", "2040-03-01,ann,1\n", ["--past", "--replace"], "replace"),
         ("mean", "2040-03-01,ann,1\n", ["--past"], "keep"),
         ("distinct", "2040-03-01,ann,1\n", ["--past"], "rule 'sum'"),

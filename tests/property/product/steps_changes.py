@@ -523,7 +523,7 @@ class Copy(Step):
 
         if board.definition.rule == "sum" and "all" in board.definition.windows and board.rows(ALL):
             file, _ = await export(self.board, "--window", "all")
-            await ring.command(model.home, "board", "import", name, file)
+            await ring.command(model.home, "board", "import", name, file, "--update")
             _, rows = await export(name, "--window", "all")
             totals = {row.member: board.definition.shown(row.score) for row in board.rows(ALL)}
             copied = {row["member"]: row["score"] for row in rows if row["member"] in totals}

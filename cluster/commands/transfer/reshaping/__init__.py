@@ -14,7 +14,5 @@ A command that an earlier release accepted must send the same rows, or be reject
 agents recognize a repeated import by its rows' times and scores. So a recognized shape is never
 converted without its option.
 
-Where a file has several readings, an `InputError` suggests the options of the likeliest one. It is
-a *problem* if it stops the import, and a *doubt* if it is only a warning. `../undecided.py`
-collects the suggestions into one command, and `columns.py` makes those for missing columns.
+Where a file has several readings, it is rejected with the options that select each of them.
 """

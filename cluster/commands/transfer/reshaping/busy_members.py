@@ -34,7 +34,7 @@ def merge_busy_members(stage: Stage, dates: DatePlacer, combiner: Combiner) -> N
     try:
         stage.change_scores(chain.from_iterable(groups), reason="merged")
     except InputError as error:
-        stage.add_problem(min(stage.names), error)
+        stage.problems.add(error)
 
 
 def _merged(rows: Iterator[StagedRow], combiner: Combiner) -> Iterator[tuple[int, int | None]]:

@@ -6,10 +6,9 @@ import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from cluster.commands.transfer.reshaping.total_labels import is_total_label
+from cluster.commands.transfer.reshaping.total_labels import is_everyone, is_total_label
 
 UNLABELLED_ROWS_MIN = 5  # in shorter files, such as 1, 2, 3, a matching sum is often chance
-FIRST_ROW_ROWS_MIN = 2  # a first row causes only a warning, and is often called "all" or "World"
 DISPLAY_ROUNDING = 0.01
 _EXACT = 1e-12
 
@@ -50,13 +49,10 @@ class ColumnSums:
 
     def included_total(self) -> SummedRow | None:
         """The first or the largest row, if it looks like the sums of the others."""
-        for row, rows_min in (
-            (self._first, FIRST_ROW_ROWS_MIN),
-            (self._largest, UNLABELLED_ROWS_MIN),
-        ):
+        for row in self._first, self._largest:
             if row is not None:
                 others = [total - n for total, n in zip(self._sums, row.numbers, strict=True)]
-                if _is_total(row.member, row.numbers, others, self.rows > rows_min):
+                if _is_total(row.member, row.numbers, others, self.rows > UNLABELLED_ROWS_MIN):
                     return row
         return None
 
@@ -64,7 +60,7 @@ class ColumnSums:
 def _is_total(
     member: str, numbers: Sequence[float | None], sums: Sequence[float], may_lack_label: bool
 ) -> bool:
-    if member and not is_total_label(member):
+    if member and not (is_total_label(member) or is_everyone(member)):
         return may_lack_label and _are_equal(numbers, sums)
     pairs = zip(numbers, sums, strict=True)
     return any(n and math.isclose(n, total, rel_tol=DISPLAY_ROUNDING) for n, total in pairs)

@@ -17,6 +17,7 @@ from cluster.tables.errors import UndecidedError
 from cluster.tables.periods import Period
 from cluster.tables.times import instants_ms
 
+CLOCK_CHANGES = ("--clock-change earlier", "--clock-change later")
 _EPOCH = date(1970, 1, 1)
 _ANY_TIME = TIME_MS_MIN, TIME_MS_MAX
 
@@ -44,21 +45,22 @@ class DatePlacer(NamedTuple):
     @property
     def local_zone(self) -> tzinfo:
         """The file's zone, or else the board's."""
-        return self.zone or ZoneInfo(self._board_zone())
+        zones = (spec.zone for spec in self.windows if spec.zone != "UTC")
+        return self.zone or ZoneInfo(next(zones, "UTC"))
 
     def instant_ms(self, moment: date) -> int:
         """Convert a time. Raises ValueError if its windows depend on an option that is missing."""
         try:
             readings = instants_ms(moment, self.zone)
         except ValueError as error:
-            raise UndecidedError(str(error), {"--timezone": self._board_zone()}) from None
+            raise UndecidedError(str(error), ["--timezone ZONE"]) from None
         if len(readings) == 1 or self.clock_change:
             return readings[-1 if self.clock_change == "later" else 0]
         if names := self._separating(*readings):
             raise UndecidedError(
                 f"is skipped or repeated by a clock change in {self.zone}, and its two readings"
                 f" are in different windows of {names}; pass --clock-change earlier or later",
-                {"--clock-change": "earlier"},
+                CLOCK_CHANGES,
             )
         return readings[0]
 
@@ -131,9 +133,6 @@ class DatePlacer(NamedTuple):
             if _range_at(series, first_ms) != _range_at(series, last_ms)
         )
 
-    def _board_zone(self) -> str:
-        return next((spec.zone for spec in self.windows if spec.zone != "UTC"), "UTC")
-
 
 _series_of = lru_cache(64)(all_series)
 
@@ -157,7 +156,7 @@ def _range_at(series: Series, ms: int) -> tuple[int, int]:
 
 def _needs_time_of_day(cause: str) -> UndecidedError:
     remedy = "add a time of day, or pass --time-of-day"
-    return UndecidedError(f"{cause}; {remedy}", {"--time-of-day": "12:00"})
+    return UndecidedError(f"{cause}; {remedy}", ["--time-of-day HH:MM"])
 
 
 def _nearest(ms: int, ranges: list[tuple[int, int]]) -> int | None:

@@ -10,21 +10,22 @@ from typing import NamedTuple
 
 from cluster.tables.errors import InputError
 from cluster.tables.fields import NAMES_SHOWN_MAX, Field
-from cluster.tables.periods import period_of
+from cluster.tables.periods import COMPACT_PERIOD, period_of
 from cluster.tables.records import COLUMNS_MAX, Layout, Record, Records
 from cluster.tables.times import time_readings
 
 _UNNAMED = re.compile(r"(Unnamed: \d+)?")  # as pandas saves its index
-_GAP = re.compile(r"\s*(n/?a|nan|-)?\s*", re.IGNORECASE)  # as R, pandas and spreadsheets pivot
+_GAP = re.compile(r"(n/?a|nan|-)?", re.IGNORECASE)  # as R, pandas and spreadsheets pivot
 _DIGIT = re.compile(r"\d")
 
 
 class Shape(NamedTuple):
-    """The options `--columns`, `--member` and `--count-rows`, for one file."""
+    """The options `--columns`, `--member`, `--count-rows` and `--skip-member`, for one file."""
 
     columns: str | None
     member: str | None
     count_rows: bool
+    skipped: tuple[str, ...]
 
 
 class ShapedRecords(Records):
@@ -40,13 +41,12 @@ class ShapedRecords(Records):
         super().__init__(path, fields, layout, name)
         self.keeps_others = shape.columns is not None
         self.has_all_pages = False
-        self.warnings: dict[str, str] = {}
         self._shape = shape
         self._ignored: dict[str, None] = {}
         self._has_cells = False
 
     def __iter__(self) -> Iterator[Record]:
-        columns, member, count_rows = self._shape
+        columns, member, count_rows, _ = self._shape
         has_rows = False
         for record in super().__iter__():
             if member is not None:
@@ -80,7 +80,8 @@ class ShapedRecords(Records):
             if _UNNAMED.fullmatch(header):
                 continue
             if field == "at" and not is_time(header):
-                if len(self._ignored) < NAMES_SHOWN_MAX and _DIGIT.search(header):
+                is_doubtful = _DIGIT.search(header) and header not in self._shape.skipped
+                if is_doubtful and len(self._ignored) < NAMES_SHOWN_MAX:
                     self._ignored[header] = None
                 continue
             if header in seen:
@@ -88,7 +89,7 @@ class ShapedRecords(Records):
             seen.add(header)
             self._has_cells = True
             values = record.values | {field: header}
-            if cell is not None and not _GAP.fullmatch(str(cell)):
+            if cell is not None and not _GAP.fullmatch(str(cell).strip()):
                 values["score"] = cell
             yield Record(record.line, values, values, (), {field: "header", "score": header[:60]})
 
@@ -100,15 +101,15 @@ class ShapedRecords(Records):
             raise InputError(f"{self.name}: --columns {self._shape.columns}: {cause}")
         if self._ignored:
             names = ", ".join(repr(name[:40]) for name in self._ignored)
-            self.warnings["columns"] = (
-                f"{self.name}: these columns are left out, because they are not dates: {names}"
-            )
+            remedy = "correct them, or leave each out with --skip-member"
+            message = f"{self.name}: these headers are not dates: {names}; {remedy}"
+            raise InputError(message, ["--skip-member HEADER"])
 
 
 @lru_cache(COLUMNS_MAX)
 def is_time(text: str) -> bool:
     """Whether a text is a date, a time or a period in some reading."""
     try:
-        return bool(period_of(text) or time_readings(text))
+        return bool(COMPACT_PERIOD.fullmatch(text) or period_of(text) or time_readings(text))
     except ValueError:
         return False

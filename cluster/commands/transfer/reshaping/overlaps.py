@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from cluster.commands.terminal import plural
 from cluster.commands.transfer.reshaping.stage import Stage
-from cluster.tables.errors import InputError
 
 
 def let_later_file_win(stage: Stage, *, has_ids: bool) -> None:
@@ -19,27 +18,18 @@ def let_later_file_win(stage: Stage, *, has_ids: bool) -> None:
 
 
 def check_overlap(stage: Stage) -> None:
-    """Add a doubt if several files have rows of the same member and time.
-
-    Overlapping exports mostly repeat their numbers, whereas the files of two regions do not.
-    """
-    count, repeated, _, member, time_text, first, last = stage.database.execute(
-        "WITH parts AS ("
-        " SELECT member, at_ms, time_text, source, total(score) AS sum, min(position) AS position"
-        " FROM rows GROUP BY member, at_ms, source"
-        "), shared AS ("
+    """Add a problem if several files have rows of the same member and time."""
+    count, _, member, time_text, first, last = stage.database.execute(
+        "SELECT count(*), min(position), member, time_text, first, last FROM ("
         " SELECT member, time_text, min(source) AS first, max(source) AS last,"
-        " min(sum) = max(sum) AS is_repeated, min(position) AS position"
-        " FROM parts GROUP BY member, at_ms HAVING count(*) > 1"
-        ") SELECT count(*), total(is_repeated), min(position), member, time_text, first, last"
-        " FROM shared"
+        " min(position) AS position FROM rows WHERE problems IS NULL"
+        " GROUP BY member, at_ms HAVING first < last)"
     ).fetchone()
     if not count:
         return
     message = (
-        f"{stage.names[first]} and {stage.names[last]} both count for {member!r:.60} at"
+        f"{stage.names[first]} and {stage.names[last]} both have {member!r:.60} at"
         f" {time_text!r}, and the files share {plural(count, 'such row')} in all; pass --later-wins"
         " if they are exports that overlap, or --sum-rows if they are parts, such as regions"
     )
-    option = "--later-wins" if 2 * repeated >= count else "--sum-rows"
-    stage.doubts.append(InputError(message, {option: True}))
+    stage.reject(message, ["--later-wins", "--sum-rows"])

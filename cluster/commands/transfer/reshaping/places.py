@@ -1,4 +1,4 @@
-"""Detects a file whose places order equal scores differently than the board will."""
+"""Compares the ranks in a file with those that the board will give."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from agent.boards.definition import TIMED_TIES, Definition
 from cluster.commands.terminal import plural
 from cluster.commands.transfer.file_options import PLACE
 from cluster.commands.transfer.spool import Row
+from cluster.tables.errors import InputError
 from cluster.tables.records import Record
 
 _NUMBER = re.compile(r"\d{1,9}")
@@ -30,6 +31,31 @@ class Places:
             at_ms = row.at_ms if self._definition.tie_order in TIMED_TIES else None
             values = row.score, int(place[0]), at_ms, row.member, row.line
             self._database.execute("INSERT INTO places VALUES (?, ?, ?, ?, ?)", values)
+
+    def problems(self, name: str) -> Iterator[InputError]:
+        """Reject a place whose scores all beat those of the place before it.
+
+        A place has several scores in a file with the rankings of several groups.
+        """
+        sign = -1 if self._definition.low else 1
+        contradiction = self._database.execute(
+            "SELECT line, place, place_before FROM ("
+            " SELECT min(line) AS line, place, min(:sign * score) AS worst,"
+            " lag(place) OVER ranks AS place_before,"
+            " lag(max(:sign * score)) OVER ranks AS best_before"
+            " FROM places GROUP BY place WINDOW ranks AS (ORDER BY place))"
+            " WHERE worst > best_before LIMIT 1",
+            {"sign": sign},
+        ).fetchone()
+        if contradiction:
+            line, place, place_before = contradiction
+            order, other = ("low", "high") if self._definition.low else ("high", "low")
+            yield InputError(
+                f"{name}:{line}: rank {place} would come before rank {place_before}, because"
+                f" {order} scores win on this board; use a board with --order {other}, select"
+                " another --score-column, or pass --no-ranks to ignore the file's ranks",
+                ["--score-column COLUMN", "--no-ranks"],
+            )
 
     def warnings(self) -> Iterator[str]:
         """Compare rows of equal score and time, which the board orders by ID or ranks equally."""

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from datetime import UTC
 
 from agent.boards.groupings import value_bytes
 from agent.entry import key_bytes
 from agent.errors import Refused
-from cluster.commands.terminal import plural
-from cluster.commands.transfer.file_options import FileOptions
+from cluster.commands.transfer.file_options import UNREAD_TIME, FileOptions
 from cluster.commands.transfer.reshaping.places import Places
 from cluster.commands.transfer.reshaping.stage import Reading
 from cluster.commands.transfer.reshaping.times import TimeColumn
@@ -21,6 +22,7 @@ from cluster.commands.transfer.validation import NeedsRounding, Validator
 from cluster.tables.errors import InputError
 from cluster.tables.records import Record
 from cluster.tables.table import Table
+from cluster.tables.times import instants_ms
 
 TIME_CHARS_MAX = 60
 
@@ -28,7 +30,7 @@ TIME_CHARS_MAX = 60
 class RowReader:
     """A file with the fields `member`, `score` or the board's columns, `at`, `key` and `data`.
 
-    `skipped` counts the records without a score, and `excluded` those of `--skip-member`.
+    `skipped` counts the records without a score, and `excluded` those of each `--skip-member`.
     """
 
     def __init__(
@@ -39,7 +41,8 @@ class RowReader:
         places: Places,
         options: FileOptions,
     ) -> None:
-        self.skipped = self.excluded = 0
+        self.skipped = 0
+        self.excluded = Counter[str]()
         self._table = table
         self._validator = validator
         self._times = times
@@ -53,34 +56,37 @@ class RowReader:
         }
         keeps_results = validator.results and not validator.adds_results
         self._keeps_data = keeps_results or validator.rule.best_wins or validator.rule.last_wins
-        self._data_ignored = 0
-        self._unseen_members = dict.fromkeys(options.skip_member)
 
     def readings(self, source: int) -> Iterator[Reading]:
         """Yield each record that has a score. Raises InputError if reading cannot continue."""
         for record in self._table.records:
             label = str(record.values.get("member", ""))
             if label in self._options.skip_member:
-                self.excluded += 1
-                self._unseen_members.pop(label, None)
+                self.excluded[label] += 1
             elif all(map(record.is_blank, self._validator.decimals)):
                 self.skipped += 1
             else:
                 yield self._reading(record, source, label)
 
-    def warnings(self) -> list[str]:
-        """What was left out, once all records are read. Raises InputError for unknown groupings."""
-        records = self._table.records
-        warnings = [*self._places.warnings()]
-        if not self._options.no_groups and self._options.columns != "members":
-            warnings += unread_groups(records, self._validator.definition)
-        if self._data_ignored:
-            cause = "it is not JSON" if self._keeps_data else "this board does not store data"
-            rows = plural(self._data_ignored, "row")
-            warnings.append(f"the `data` of {rows} is left out: {cause}")
-        for member in self._unseen_members:
-            warnings.append(f"{records.name} has no member {member!r:.60} to skip")
-        return warnings
+    def problems(self) -> Iterator[InputError]:
+        """Yield the problems of whole columns, once all records are read."""
+        options, records = self._options, self._table.records
+        yield from self._times.problems()
+        yield from self._places.problems(records.name)
+        if not (options.no_groups or options.group_column or options.columns == "members"):
+            yield from unread_groups(records, self._validator.definition)
+
+    def questions(self, record: Record) -> Iterator[InputError]:
+        """The problems that an option would settle, of each cell by itself."""
+        readers: dict[str, Callable[[Record, str], object]] = {"member": self._table.text}
+        readers |= dict.fromkeys(self._validator.decimals, self._number)
+        problems = [*self._times.cell_problems(record)]
+        for field, read in readers.items():
+            try:
+                read(record, field)
+            except InputError as error:
+                problems.append(error)
+        return (problem for problem in problems if problem.answers)
 
     def _reading(self, record: Record, source: int, label: str) -> Reading:
         rounded_before = self._validator.rounded
@@ -90,13 +96,15 @@ class RowReader:
             problem = error
         except Refused as error:
             field, _, cause = describe(error).partition(": ")
-            suggested = {"--round": True} if isinstance(error, NeedsRounding) else None
-            problem = self._table.error(record, field.removeprefix("score."), cause, suggested)
+            answers = ["--round"] if isinstance(error, NeedsRounding) else []
+            problem = self._table.error(record, field.removeprefix("score."), cause, answers)
         else:
             self._places.add(record, row)
             return Reading(row, label, numbers, self._validator.rounded - rounded_before)
         row = Row(record.line, "", 0, source=source, time_text=_storable(_time_text(record)))
-        return Reading(row, _storable(label), self._readable_numbers(record), problem=problem)
+        others = (each for each in self.questions(record) if each.answers != problem.answers)
+        numbers_read = self._readable_numbers(record)
+        return Reading(row, _storable(label), numbers_read, problems=[problem, *others])
 
     def _row(self, record: Record, source: int) -> tuple[Row, list[float]]:
         table, validator = self._table, self._validator
@@ -108,6 +116,9 @@ class RowReader:
         at_ms = calendar_ms = read_ms = None
         if self._is_dated or "at" in record.values:
             at_ms, calendar_ms, read_ms = self._times.read(record)
+        elif UNREAD_TIME in record.values:
+            with suppress(InputError):
+                read_ms = instants_ms(table.moment(record, UNREAD_TIME), UTC)[0]
         key, data = "", self._data(record)
         if "key" in table.records.fields:
             key = key_bytes(table.text(record, "key")).decode()
@@ -133,7 +144,7 @@ class RowReader:
         try:
             return self._table.number(record, field, self._validator.decimals[field])
         except InputError as error:
-            if self._options.columns != "members" or error.suggested:
+            if self._options.columns != "members" or error.answers:
                 raise
             remedy = "if this column is not a member, leave it out with --skip-member"
             raise InputError(f"{error}; {remedy}") from None
@@ -160,21 +171,18 @@ class RowReader:
         return value_bytes(self._table.text(record, field), field).decode()
 
     def _data(self, record: Record) -> str | None:
-        """Read `data`. A column that no option named may mean something else, such as a date."""
+        """Read `data`, if the board stores it or an option names its column."""
         table = self._table
         if "data" not in record.values or table.records.shares_column("data"):
             return None
-        is_named = table.records.fields["data"].required
+        if not (self._keeps_data or table.records.fields["data"].required):
+            return None
         try:
-            if is_named or self._keeps_data:
-                return json.dumps(table.document(record, "data"), sort_keys=True, allow_nan=False)
-        except InputError:
-            if is_named:
-                raise
+            return json.dumps(table.document(record, "data"), sort_keys=True, allow_nan=False)
+        except InputError as error:
+            raise InputError(f"{error}; --no-data leaves it out", ["--no-data"]) from None
         except ValueError as error:
             raise table.error(record, "data", str(error)) from None
-        self._data_ignored += 1
-        return None
 
 
 def _time_text(record: Record) -> str:

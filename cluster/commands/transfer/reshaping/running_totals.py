@@ -13,24 +13,25 @@ from cluster.commands.transfer.reshaping.dates import DatePlacer
 from cluster.commands.transfer.reshaping.stage import Stage
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
-from cluster.tables.errors import InputError, Options
+from cluster.tables.errors import InputError
 
 RISES_MIN = 2  # of one member, unless there are convincingly many
 FALLS_PERCENT_MAX = 10  # daily numbers with a weekly pattern fall on at least one day in seven
-CONVINCING_RISES_MIN = 5  # fewer can be chance, so a suggested command does not rely on them
+CONVINCING_RISES_MIN = 5  # of different members; fewer can be chance
 LARGE_START_GAINS = 2  # a first total of this many average gains probably includes earlier ones
 _IDENTITY = attrgetter("member", "at_ms")
 
 
-def check_for_running_totals(stage: Stage) -> None:
-    """Add a doubt if members' numbers almost never fall from one time to the next.
+def check_for_running_totals(stage: Stage, answer: str) -> None:
+    """Add a problem if members' numbers almost never fall from one time to the next.
 
-    Rows without a time are compared in the order of the file.
+    Rows without a time are compared in the order of the file. `answer` has the options that would
+    read them as running totals.
     """
     rises, falls, has_series, last, member, total = stage.database.execute(
         "WITH times AS ("
-        " SELECT member, coalesce(at_ms, position) AS time, max(amount) AS amount"
-        " FROM rows GROUP BY member, time"
+        " SELECT member, coalesce(at_ms, read_ms, position) AS time, max(amount) AS amount"
+        " FROM rows WHERE problems IS NULL GROUP BY member, time"
         "), steps AS ("
         " SELECT *, lag(amount) OVER (PARTITION BY member ORDER BY time) AS previous FROM times"
         "), members AS ("
@@ -45,12 +46,11 @@ def check_for_running_totals(stage: Stage) -> None:
         return
     message = (
         f"the numbers look like running totals, with {plural(int(rises), 'rise')} and"
-        f" {plural(int(falls), 'fall')}, but are added up: {member!r:.60} gets {total:,.15g}"
-        f" instead of {last:,.15g}; pass --running-totals to count only the gains, or else"
-        " --no-running-totals"
+        f" {plural(int(falls), 'fall')}; pass {answer} to count only the gains, which gives"
+        f" {member!r:.60} about {last:,.15g}, or --no-running-totals to add the rows up to"
+        f" {total:,.15g}"
     )
-    suggested = {"--running-totals": True} if is_convincing else None
-    stage.doubts.append(InputError(message, suggested))
+    stage.reject(message, [answer, "--no-running-totals"])
 
 
 class Gains:
@@ -68,7 +68,6 @@ class Gains:
         self._options = options
         self._format = validator.format
         self._combiner = Combiner(validator.definition, results=True)
-        self._problems: dict[str, tuple[int, InputError]] = {}
         self._starts = self._start_sum = self._changes = self._change_sum = self._falls = 0
         self._largest_start: Row | None = None
         self._first_fall: tuple[Row, Row] | None = None
@@ -77,8 +76,6 @@ class Gains:
         """Change the staged rows, or add a problem."""
         stage = self._stage
         stage.change_scores(self._gains(), reason="no_gain")
-        for source, problem in self._problems.values():
-            stage.add_problem(source, problem)
         self._check_starts()
         if self._first_fall:
             before, after = self._first_fall
@@ -125,7 +122,7 @@ class Gains:
         try:
             return self._combiner.combine(first, second)
         except InputError as error:
-            self._reject("sum", second, str(error))
+            self._stage.reject(f"{self._stage.place(second)}: {error}")
             return second
 
     def _start(self, row: Row) -> int:
@@ -141,7 +138,7 @@ class Gains:
         try:
             gain = self._combiner.gain(previous, row)
         except InputError as error:
-            self._reject("gain", row, str(error))
+            self._stage.reject(f"{self._stage.place(row)}: {error}")
             return 0
         if gain:
             self._changes += 1
@@ -154,16 +151,16 @@ class Gains:
     def _check_starts(self) -> None:
         """A lifetime total would win the day and the week of the first row."""
         row = self._largest_start
-        if row is None or not self._options.results:
+        if row is None or not self._options.results or self._options.baseline is not None:
             return
         average_gain = self._change_sum / max(self._changes, 1)
         if self._start_sum / self._starts > LARGE_START_GAINS * average_gain:
             message = (
-                f"each member's first total counts as a gain of its date, such as"
-                f" {self._shown(row)} for {row.member!r:.60} at {row.time_text!r}; pass --baseline"
-                " if it includes earlier gains, or continues an earlier import"
+                f"the first totals are large, such as {self._shown(row)} for {row.member!r:.60} at"
+                f" {row.time_text!r}; pass --baseline if they include earlier gains or continue an"
+                " earlier import, or --no-baseline to count them as gains of their dates"
             )
-            self._stage.doubts.append(InputError(message))
+            self._stage.reject(message, ["--baseline", "--no-baseline"])
 
     def _reject_conflict(self, earlier: Row, row: Row) -> None:
         cause = (
@@ -171,16 +168,7 @@ class Gains:
             f" {self._stage.place(earlier)}; pass --later-wins if the later row replaces it, or"
             " --sum-rows if they are parts, such as regions"
         )
-        suggested: Options = {}
-        if earlier.source != row.source:
-            suggested = {"--later-wins": True}
-        elif self._options.columns == "dates":  # a whole line repeats the member
-            suggested = {"--sum-rows": True}
-        self._reject("conflict", row, cause, suggested)
-
-    def _reject(self, kind: str, row: Row, cause: str, suggested: Options | None = None) -> None:
-        problem = InputError(f"{self._stage.place(row)}: {cause}", suggested)
-        self._problems.setdefault(kind, (row.source, problem))
+        self._stage.reject(f"{self._stage.place(row)}: {cause}", ["--later-wins", "--sum-rows"])
 
     def _shown(self, row: Row) -> object:
         return self._format.show(row.score)

@@ -6,8 +6,10 @@ import json
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import starmap
 from typing import NamedTuple
 
+from cluster.commands.transfer.problems import Problems
 from cluster.commands.transfer.spool import Row
 from cluster.tables.errors import InputError
 
@@ -18,7 +20,7 @@ _ROW_COLUMNS = ", ".join(Row._fields)
 class Reading(NamedTuple):
     """What a record says, even if it is invalid, as a row of totals often is.
 
-    row: with a `problem`, only its `line`, `source` and `time_text` are set.
+    row: with `problems`, only its `line`, `source` and `time_text` are set.
     label: the member's cell.
     numbers: one per score column; None for an empty or unreadable cell.
     rounded: how many of them `--round` changed.
@@ -28,7 +30,7 @@ class Reading(NamedTuple):
     label: str = ""
     numbers: Sequence[float | None] = (None,)
     rounded: int = 0
-    problem: InputError | None = None
+    problems: Sequence[InputError] = ()
 
 
 class StagedRow(NamedTuple):
@@ -42,38 +44,39 @@ class Stage:
     """The table `rows` of an empty database, with what the steps have found so far.
 
     Besides the fields of `Row`, the table has `position`, which orders the rows as they were read,
-    and `label`, `amount` (the first number) and `rounded` from `Reading`. `total` is the row's
-    `totals.Verdict`.
+    and `label`, `amount` (the first number), `rounded` and `problems` from `Reading`. A row's
+    problems do not count if it is removed because it `is_total`.
 
     `names` has the name of each source, by its index. `left_out` is as in `Source`, by that index.
+    `problems` has those that belong to no single row.
     """
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self.database = database
         self.names: dict[int, str] = {}
         self.left_out = defaultdict[int, Counter[str]](Counter)
-        self.doubts: list[InputError] = []
+        self.problems = Problems()
         self.warnings: list[str] = []
         database.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         database.execute(
             f"CREATE TABLE rows (position INTEGER PRIMARY KEY, {_ROW_COLUMNS},"
-            " label, amount, rounded, total, problem)"
+            " label, amount, rounded, is_total, problems)"
         )
         self._insert = f"INSERT INTO rows VALUES (NULL{', ?' * (len(Row._fields) + 5)})"  # noqa: S608
 
-    def add(self, reading: Reading, verdict: int = 0) -> None:
+    def add(self, reading: Reading, *, is_total: bool) -> None:
         """Append a row."""
-        row, label, numbers, rounded, problem = reading
-        values = (*row, label, numbers[0], rounded, verdict, problem and _encoded(problem))
-        self.database.execute(self._insert, values)
+        row, label, numbers, rounded, problems = reading
+        encoded = json.dumps([[str(each), each.answers] for each in problems]) if problems else None
+        self.database.execute(self._insert, (*row, label, numbers[0], rounded, is_total, encoded))
 
-    def add_problem(self, source: int, problem: InputError) -> None:
-        """Append a problem that belongs to no single row."""
-        self.add(Reading(Row(0, "", 0, source=source), problem=problem))
+    def reject(self, message: str, answers: Sequence[str] = ()) -> None:
+        """Add to `problems`."""
+        self.problems.add(InputError(message, answers))
 
-    def has_problems(self) -> bool:
-        """Whether the import will be rejected."""
-        query = "SELECT 1 FROM rows WHERE problem IS NOT NULL LIMIT 1"
+    def has_invalid_rows(self) -> bool:
+        """Whether any row has problems."""
+        query = "SELECT 1 FROM rows WHERE problems IS NOT NULL LIMIT 1"
         return self.database.execute(query).fetchone() is not None
 
     def leave_out(self, reason: str, condition: str) -> None:
@@ -84,7 +87,7 @@ class Stage:
         self.database.execute(f"DELETE FROM rows WHERE {condition}")  # noqa: S608
 
     def sorted_rows(self, order: str, condition: str = "TRUE") -> Iterator[StagedRow]:
-        """Yield the rows that meet an SQL condition. The stage must have no problems."""
+        """Yield the rows that meet an SQL condition. All rows must be valid."""
         query = f"SELECT position, {_ROW_COLUMNS} FROM rows WHERE {condition} ORDER BY {order}"  # noqa: S608
         for position, *values in self.database.execute(query):
             yield StagedRow(position, Row(*values))
@@ -111,14 +114,10 @@ class Stage:
 
     def rows(self, source: int) -> Iterator[Row | InputError]:
         """Yield a source's rows and problems, in the order of the file."""
-        query = f"SELECT problem, {_ROW_COLUMNS} FROM rows WHERE source = ? ORDER BY position"  # noqa: S608
-        for problem, *values in self.database.execute(query, (source,)):
-            yield InputError(*json.loads(problem)) if problem else Row(*values)
+        query = f"SELECT problems, {_ROW_COLUMNS} FROM rows WHERE source = ? ORDER BY position"  # noqa: S608
+        for problems, *values in self.database.execute(query, (source,)):
+            yield from starmap(InputError, json.loads(problems)) if problems else [Row(*values)]
 
     def place(self, row: Row) -> str:
         """The file and the line of a row."""
         return f"{self.names[row.source]}:{row.line}"
-
-
-def _encoded(problem: InputError) -> str:
-    return json.dumps([str(problem), problem.suggested])

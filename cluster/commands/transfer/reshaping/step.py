@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import closing
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, pairwise, repeat
 from pathlib import Path
 from typing import NamedTuple
 
 from cluster.commands.transfer.combining import Combiner
-from cluster.commands.transfer.file_options import RESULT_TIMES, FileOptions
+from cluster.commands.transfer.file_options import UNREAD_TIME, FileOptions
 from cluster.commands.transfer.reshaping.busy_members import merge_busy_members
-from cluster.commands.transfer.reshaping.columns import suggest_columns
+from cluster.commands.transfer.reshaping.columns import (
+    fields_among,
+    first_records,
+    missing_columns,
+    unread_times,
+)
 from cluster.commands.transfer.reshaping.dates import DatePlacer
 from cluster.commands.transfer.reshaping.layouts import Shape, ShapedRecords
 from cluster.commands.transfer.reshaping.overlaps import check_overlap, let_later_file_win
@@ -26,6 +32,7 @@ from cluster.commands.transfer.retries import Progress
 from cluster.commands.transfer.spool import Row, temporary_database
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError, MissingColumnError
+from cluster.tables.fields import Field
 from cluster.tables.records import Records
 from cluster.tables.table import Table
 
@@ -55,14 +62,14 @@ class FileSource:
         self._records = records
         self._done = self._count = 0
 
-    @property
-    def has_times(self) -> bool:
-        """Whether the file has a column of times, even if it is not read."""
-        return "at" in self._records.selected or self._has_unread_times()
-
-    def is_dated(self, row: Row) -> bool:
-        """Whether the row has a time, or the file has a column of times that is not read."""
-        return row.at_ms is not None or self._has_unread_times()
+    @cached_property
+    def time_column(self) -> str | None:
+        """The header of the file's times, even if no option selects them."""
+        records = self._records
+        for field in "at", UNREAD_TIME:
+            if field in records.selected:
+                return records.headers[field]
+        return unread_times(records)
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each row or its error."""
@@ -75,9 +82,6 @@ class FileSource:
         """Return the number of rows that were yielded, and of all."""
         return self._done, self._count
 
-    def _has_unread_times(self) -> bool:
-        return any(map(self._records.unread_column, RESULT_TIMES))
-
 
 class Reshaper:
     """Runs the steps that the package's description lists."""
@@ -89,6 +93,7 @@ class Reshaper:
         self._options = options
         self._validator = validator
         self._progress = progress
+        self._unseen_members = set(options.skip_member)
         self._conventions = options.conventions(validator.definition)
         self._dates = DatePlacer(
             tuple(validator.definition.windows),
@@ -105,39 +110,55 @@ class Reshaper:
             index: self._read(index, file, member)
             for (index, file), member in zip(files.items(), members, strict=False)
         }
-        if not self._stage.has_problems():
-            self._progress("Comparing", 0, 0)
-            self._compare_rows([*sources.values()])
+        if not self._stage.problems.count:
+            for member in self._unseen_members:
+                self._stage.reject(f"--skip-member: no file has the member {member!r:.60}")
+        self._progress("Comparing", 0, 0)
+        self._compare_rows([*sources.values()])
         self._validator.rounded = self._stage.rounded()
         return sources
 
     def _read(self, index: int, file: InputFile, member: str | None) -> FileSource:
         stage, options, validator = self._stage, self._options, self._validator
-        reader = partial(ShapedRecords, shape=Shape(options.columns, member, options.count_rows))
-        table = Table(file.path, options.fields(validator), self._conventions, file.name, reader)
+        shape = Shape(options.columns, member, options.count_rows, options.skip_member)
+        reader = partial(ShapedRecords, shape=shape)
+        open_table = partial(Table, file.path, conventions=self._conventions, name=file.name)
+        fields = options.fields(validator)
+        may_be_snapshots = options.sum_rows and not options.is_dated
+        if may_be_snapshots and (header := unread_times(open_table(fields).records)):
+            fields[UNREAD_TIME] = Field((header,), required=False, is_hint=True)
+        table = open_table(fields, reader=reader)
         source = FileSource(stage, index, table.records, is_renamed=any(validator.prefixes))
         stage.names[index] = source.name
-        times = TimeColumn(table, self._dates, options, is_ordered=validator.rule.last_wins)
         totals = TotalRows(stage, index, len(validator.decimals), options)
+        problems: list[InputError] = []
         with closing(temporary_database()) as database:
-            rows = RowReader(
-                table, validator, times, Places(database, validator.definition), options
-            )
+            places = Places(database, validator.definition)
+            rows = self._row_reader(table, places)
             try:
                 if self._stage_rows(index, rows, totals, table.records):
-                    totals.resolve()
-                    assert isinstance(table.records, ShapedRecords)
-                    source.warnings = [*table.records.warnings.values(), *rows.warnings()]
-                    stage.doubts += times.doubts()
-                    for problem in times.problems():
-                        stage.add_problem(index, problem)
+                    totals.resolve(is_export=table.records.is_export)
+                    problems += rows.problems()
+                    source.warnings += [] if options.is_dated else places.warnings()
             except MissingColumnError as error:
-                stage.add_problem(index, suggest_columns(error, table.records, options, validator))
+                known = open_table(fields_among(error.names, fields))
+                sample = first_records(known.records)
+                problems += missing_columns(error, fields, sample)
+                questions = map(self._row_reader(known, places).questions, sample)
+                problems += {each.answers: each for each in chain(*questions)}.values()
             except InputError as error:
-                stage.add_problem(index, error)
+                problems.append(error)
+        for problem in problems:
+            stage.problems.add(problem)
         source.skipped = rows.skipped
-        source.left_out.update(excluded=rows.excluded)
+        source.left_out.update(excluded=rows.excluded.total())
+        self._unseen_members -= {*rows.excluded, *table.records.unread}
         return source
+
+    def _row_reader(self, table: Table, places: Places) -> RowReader:
+        is_ordered = self._validator.rule.last_wins
+        times = TimeColumn(table, self._dates, self._options, is_ordered=is_ordered)
+        return RowReader(table, self._validator, times, places, self._options)
 
     def _stage_rows(self, index: int, rows: RowReader, totals: TotalRows, file: Records) -> bool:
         """Returns whether the file was read to its end."""
@@ -145,10 +166,11 @@ class Reshaper:
         pairs = pairwise(chain(rows.readings(index), [None]))
         for number, (reading, following) in enumerate(pairs):
             assert reading is not None
-            self._stage.add(reading, totals.judge(reading, is_last=following is None))
-            if reading.problem and reading.problem.suggested:
+            self._stage.add(reading, is_total=totals.is_total(reading, is_last=following is None))
+            if any(problem.answers for problem in reading.problems):
                 undecided += 1
                 if undecided == UNDECIDED_ROWS_MAX:
+                    self._unseen_members.clear()
                     return False
             if number % PROGRESS_ROWS == 0:
                 self._progress("Reading", file.bytes_read, file.path.stat().st_size)
@@ -156,19 +178,29 @@ class Reshaper:
 
     def _compare_rows(self, sources: list[FileSource]) -> None:
         stage, options, validator = self._stage, self._options, self._validator
-        is_sum = validator.rule.additive
         has_ids = bool(options.id_column)
         may_overlap = options.results and len(sources) > 1 and not has_ids
+        counts_each_row = validator.rule.additive or validator.definition.results is not None
         if options.later_wins:
             let_later_file_win(stage, has_ids=has_ids)
-        elif is_sum and may_overlap and not (options.sum_rows or options.running_totals):
+        elif may_overlap and counts_each_row and not options.decides_overlaps:
             check_overlap(stage)
-
-        has_series = options.is_dated or (options.sum_rows and any(s.has_times for s in sources))
+        if validator.rule.additive and options.running_totals is None and not options.count_rows:
+            self._check_for_running_totals(sources)
+        if stage.has_invalid_rows():
+            return
         if options.running_totals:
             Gains(stage, validator, self._dates, options).replace_totals()
-        elif is_sum and has_series and options.running_totals is None and not options.count_rows:
-            check_for_running_totals(stage)
-
-        if validator.adds_results and not has_ids and not stage.has_problems():
+        if validator.adds_results and not has_ids:
             merge_busy_members(stage, self._dates, Combiner(validator.definition, results=True))
+
+    def _check_for_running_totals(self, sources: list[FileSource]) -> None:
+        """An export of past windows has the gains of each."""
+        if self._options.is_dated:
+            if not all(each.file and each.file.is_export for each in sources):
+                check_for_running_totals(self._stage, "--running-totals")
+        elif self._options.sum_rows:
+            headers = [each.time_column for each in sources if each.time_column]
+            if headers:
+                answer = f"--running-totals --at-column {shlex.quote(headers[0])}"
+                check_for_running_totals(self._stage, answer)

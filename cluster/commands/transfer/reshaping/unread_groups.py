@@ -10,30 +10,26 @@ from cluster.tables.errors import InputError
 from cluster.tables.records import Records
 
 
-def unread_groups(records: Records, definition: Definition) -> Iterator[str]:
-    """Yield warnings once the file is read. Raises InputError for a grouping that does not exist.
-
-    An export only gets a warning for that, because it may come from a board with other groupings.
-    """
+def unread_groups(records: Records, definition: Definition) -> Iterator[InputError]:
+    """Yield the problems once the file is read. An export may have another board's groupings."""
     names = [grouping.name for grouping in definition.groups or ()]
+    answers = "--group-column NAME=HEADER", "--no-groups"
     for header, line in records.unread.items():
         prefix, dot, name = header.casefold().partition(".")
-        if prefix == "groups" and dot and name not in names:
+        if prefix == "groups" and dot and name not in names and not records.is_export:
             cause = f"the board has no grouping {name!r} (it has {', '.join(names) or 'none'})"
-            if not records.is_export:
-                remedy = "correct it, or pass --no-groups"
-                raise InputError(f"{records.name}:{line}: {header}: {cause}; {remedy}")
-            yield f"the column {header!r} is left out: {cause}"
+            remedy = "correct it, or pass --no-groups"
+            yield InputError(f"{records.name}:{line}: {header}: {cause}; {remedy}", answers)
     for grouping in definition.groups or ():
         name = grouping.name
-        column = records.unread_column(name)
+        column = records.unread_column(name) or records.unread_column("groups")
         if column is None and grouping.size is not None:
             column = records.unread_column("tier")
         if column and f"groups.{name}" not in records.selected:
-            remedy = f"--group-column {shlex.quote(f'{name}={column}')} imports it as groups"
+            option = f"--group-column {shlex.quote(f'{name}={column}')}"
+            remedy = f"pass {option} to import it, or --no-groups"
             if grouping.tiers:
                 command = f"tier import BOARD {name} FILE --tier-column {shlex.quote(column)}"
-                remedy = f"to set these tiers, run: tallyring {command}"
-            yield f"the column {column!r} is left out; {remedy}"
-    if names and (column := records.unread_column("groups")):
-        yield f"the column {column!r} is left out; groups need one column each, named groups.NAME"
+                remedy = f"set these tiers with 'tallyring {command}', and pass --no-groups"
+            cause = f"the column {column!r} may have the groups of {name!r}"
+            yield InputError(f"{records.name}: {cause}; {remedy}", [option, "--no-groups"])
