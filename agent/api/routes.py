@@ -129,6 +129,7 @@ from agent.service import (
     score_lookup,
     score_rank,
     stored_tiers,
+    transfer_list,
     windows,
 )
 from agent.service.admin import (
@@ -328,6 +329,13 @@ _RANKS = (
             "too_stale",
             "busy",
         ),
+    ),
+    Route(
+        "GET",
+        "/v1/boards/{board}/transfers",
+        transfer_list.list_transfers,
+        query=(GENERATION, EXPORT_CURSOR),
+        codes=("unknown_board", "unknown_generation", "busy"),
     ),
     Route(
         "GET",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -19,7 +20,7 @@ from agent.projection.policy import policy_of
 from agent.region.consistency import Freshness, least_fresh
 from agent.region.overload import Reads
 from agent.service.answers import Origin, WindowAnswer, time_text, window_fields
-from agent.service.boards.generations import check_same_shape, stored_window
+from agent.service.boards.generations import check_same_shape, previous_stored, stored_window
 from agent.service.dispatch import Context, FreshRead, Merged, action
 from agent.service.paging import PAGE_CELLS_MAX, merge_by_member
 from agent.store.snapshot import SqliteSnapshot
@@ -43,11 +44,15 @@ class ScoreList(WindowAnswer):
     """A page sorted bytewise by member. Pass `next` as `cursor` until it is null.
 
     A page may be short or empty before the last one.
+
+    previous_window: on the first page of an earlier generation, the ID of the newest stored window
+        of the same name before this one, or null if there is none.
     """
 
     scores: list[ListedScore]
     next: str | None
     origin: Origin | UnsetType = UNSET
+    previous_window: str | UnsetType | None = UNSET
 
 
 class NamePage(FreshRead, kw_only=True):
@@ -84,7 +89,11 @@ def _merge(_context: Context, request: ListScores, parts: Sequence[ScoreList]) -
         raise Unavailable("busy", "the window ended during the read", hint="retry")
     scores, following = merge_by_member([(p.scores, p.next) for p in parts], request.limit)
     fresh = least_fresh([Freshness(part.as_of, part.max_lag_ms) for part in parts])
-    return msgspec.structs.replace(parts[0], scores=scores, next=following, **fresh._asdict())
+    ids = [part.previous_window for part in parts]
+    previous = UNSET if UNSET in ids else max((it for it in ids if it), default=None)
+    return msgspec.structs.replace(
+        parts[0], scores=scores, next=following, previous_window=previous, **fresh._asdict()
+    )
 
 
 @action("read", load=Reads.RANKS, placement=Merged(_merge))
@@ -119,6 +128,9 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
 
     scores, following = await services.async_store.read(read)
     origin, fields = services.origin(board_window.board), window_fields(board_window, fresh)
+    if is_earlier and request.cursor is None:
+        find = partial(previous_stored, board_window=board_window)
+        fields["previous_window"] = await services.async_store.read(find)
     return ScoreList(scores=scores, next=following, origin=origin, **fields)
 
 

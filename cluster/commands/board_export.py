@@ -34,6 +34,12 @@ if TYPE_CHECKING:
     " --past'. --window names that window, such as week. Default: the board's shortest one, but"
     " not hour if the next one is kept longer.",
 )
+@click.option(
+    "--keep-guests",
+    is_flag=True,
+    help="With --past: leave the rows of merged guests under their own IDs. Default: export them"
+    " under their users, which needs an admin token.",
+)
 @click.option("--final", is_flag=True, help="Export the window's certified final standings.")
 @click.option(
     "--generation",
@@ -49,6 +55,7 @@ def export_board(
     output: Path,
     window: str | None,
     past: bool,
+    keep_guests: bool,
     final: bool,
     profiles: str | None,
     **query: int | None,
@@ -70,9 +77,19 @@ def export_board(
         raise click.UsageError("--version requires --final")
     if past and (final or profiles):
         raise click.UsageError("--past cannot be combined with --final or --profiles")
+    if keep_guests and not past:
+        raise click.UsageError("--keep-guests requires --past")
     if past:
         with replacing(output) as draft, progress_bar() as progress:
-            days = export_past(api, board, window, draft, progress, query["generation"])
+            days = export_past(
+                api,
+                board,
+                window,
+                draft,
+                progress,
+                generation=query["generation"],
+                keep_guests=keep_guests,
+            )
         api.show(asdict(days), lambda: _past_report(days, output))
         return
     window = window or default_window(api, board, final=final)

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from agent.boards import definition as definitions
 from agent.boards.catalog import Board, BoardWindow, with_definition
+from agent.boards.windows.spec import name_of_id
 from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind, slot_of_name
 from agent.crdt.space import decode_space
@@ -123,6 +124,15 @@ def _check_named_by_id(board_window: BoardWindow, text: str | None) -> None:
             f"window: an earlier generation has no current {board_window.window.name!r}",
             hint=f"name a window that does not slide by its ID{example}",
         )
+
+
+def previous_stored(snapshot: SqliteSnapshot, board_window: BoardWindow) -> str | None:
+    """The ID of the newest earlier window of the same name that has cells. IDs sort by time."""
+    board, window = board_window.board, board_window.window
+    spaces = snapshot.spaces_of(prefix_of(board.name, board.generation))
+    kept = (space for space in spaces if not snapshot.state.marks.collects(space))
+    ids = (decoded.window for decoded in map(decode_space, kept) if decoded)
+    return max((it for it in ids if it < window.id and name_of_id(it) == window.name), default=None)
 
 
 def check_same_shape(snapshot: SqliteSnapshot, board_window: BoardWindow) -> None:

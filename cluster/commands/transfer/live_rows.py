@@ -39,6 +39,18 @@ def window_pages(api: Api, board: str, window: str, generation: int | None = Non
         yield page
 
 
+def stored_rows(api: Api, board: str, window: str, generation: int) -> Iterator[Row]:
+    """A window's scores; none if it has expired, or if no window of that name is running."""
+    pages = window_pages(api, board, window, generation)
+    try:
+        yield from next(pages)["scores"]
+    except CommandError as error:
+        if error.document.get("code") != "unknown_window":
+            raise
+    for page in pages:
+        yield from page["scores"]
+
+
 def with_ranks(
     rows: Iterable[Row], total: int, bands: Sequence[Band], *, shared: bool
 ) -> Iterator[Row]:

@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -23,9 +24,10 @@ from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, say
 from cluster.commands.transfer.exporting import GROUPS_OMITTED, describe
 from cluster.commands.transfer.group_columns import GroupColumns, live_columns, with_groups
-from cluster.commands.transfer.live_rows import Row, window_pages
+from cluster.commands.transfer.live_rows import Row, stored_rows
+from cluster.commands.transfer.merged_guests import MergedGuests
 from cluster.commands.transfer.past_import import KEEP_DAYS_MAX
-from cluster.commands.transfer.retries import Progress
+from cluster.commands.transfer.retries import Progress, with_retries
 from cluster.tables.text import csv_line, escape, json_cell
 from cluster.tables.times import unix_ms
 
@@ -45,7 +47,14 @@ class PastExported:
 
 
 def export_past(
-    api: Api, board: str, name: str | None, output: Path, progress: Progress, generation: int | None
+    api: Api,
+    board: str,
+    name: str | None,
+    output: Path,
+    progress: Progress,
+    *,
+    generation: int | None,
+    keep_guests: bool,
 ) -> PastExported:
     """Export one row per member and window, oldest first. A shard that is down is an error."""
     described = describe(api, board)
@@ -55,12 +64,16 @@ def export_past(
     windows = _retained(api, board, series, described["generation"], generation)
     grouped = _group_columns(described, generation)
     summary = PastExported(board, series.name)
+    guests = None
+    if definition.scoring.adjustable and definition.members != "items" and not keep_guests:
+        guests = MergedGuests(api, board, generation, definition)
 
     def rows() -> Iterator[Row]:
         for number, window in enumerate(windows):
             progress("Exporting", number, len(windows))
             before = summary.rows
-            for row in _window_rows(api, board, window, generation, grouped):
+            ranked = _window_rows(api, board, window, generation, grouped)
+            for row in guests.rows(ranked) if guests else ranked:
                 summary.rows += 1
                 yield row | _times(series, window, row["reached_at"])
             if summary.rows > before:
@@ -71,6 +84,8 @@ def export_past(
     columns = [column.name for column in definition.columns or ()]
     has_data = definition.scoring.register is not None
     _write(output, rows(), columns, grouped, has_data=has_data)
+    if guests:
+        guests.check()
     return summary
 
 
@@ -100,18 +115,23 @@ def _series(board: str, definition: Definition, name: str | None) -> Series:
 def _retained(api: Api, board: str, series: Series, latest: int, generation: int) -> list[Window]:
     """The windows that may still be stored, oldest first.
 
-    The end of an earlier generation is not recorded, so the greatest `keep` applies to it.
+    An earlier generation may have had any `keep`, so the agent names its stored windows. Version
+    0.10.0 does not, and then every window is tried.
     """
-    path = f"/v1/boards/{segment(board)}/scores"
-    newest = api.get(path, window=series.name, generation=latest, limit=1)["window"]
-    window = series.window(newest)
+    get = partial(api.get, f"/v1/boards/{segment(board)}/scores", limit=1)
+    window = series.window(get(window=series.name, generation=latest)["window"])
     assert window is not None
     keep_ms = series.keep_ms if generation == latest else None
     oldest_ms = window.start_ms - series.grace_ms - (keep_ms or KEEP_DAYS_MAX * DAY_MS)
     windows = []
+    is_named = generation != latest
     while window is not None and window.end_ms >= oldest_ms:
         windows.append(window)
-        window = series.before(window)
+        page = (
+            with_retries(partial(get, window=window.id, generation=generation)) if is_named else {}
+        )
+        is_named = "previous_window" in page
+        window = series.window(page["previous_window"] or "") if is_named else series.before(window)
     return windows[::-1]
 
 
@@ -127,16 +147,10 @@ def _group_columns(described: dict[str, Any], generation: int) -> GroupColumns:
 def _window_rows(
     api: Api, board: str, window: Window, generation: int, grouped: GroupColumns
 ) -> Iterator[Row]:
-    pages = window_pages(api, board, window.id, generation)
-    try:
-        first = next(pages)
-    except CommandError as error:
-        if error.document.get("code") != "unknown_window":  # it has expired
-            raise
+    rows = stored_rows(api, board, window.id, generation)
+    if (first := next(rows, None)) is None:
         return
-    if not first["scores"] and first["next"] is None:
-        return
-    rows = (row for page in chain([first], pages) for row in page["scores"])
+    rows = chain([first], rows)
     if grouped.groups:
         for row in with_groups(api, board, window.id, grouped.groups, rows):
             yield row | {"groups": grouped.fields(row)["groups"]}

@@ -130,6 +130,7 @@ async def use_scores(call):
     assert (await call("delete_counter", name=OTHER)).previous == 4
     assert [row.name for row in (await call("list_counters")).counters] == sorted([FAR, NEAR])
     assert len((await call("list_scores", board="counters")).scores) == 2
+    assert (await call("list_transfers", board="counters")).transfers == []
     feed = await call("look_up_scores", board="counters", lookup={"members": [FAR, NEAR]})
     assert [row.score for row in feed.scores] == [5, 1]
     await call("write_entries", **CUP, entries={"member": FAR, "add": 5})

@@ -1,5 +1,6 @@
 """`board import --past --undo` and `board export --past`, against agents with a manual clock."""
 
+import json
 from collections import Counter
 from datetime import UTC, datetime, timedelta
 from unittest.mock import patch
@@ -10,6 +11,7 @@ import pytest_asyncio
 from tallyring import AsyncClient
 
 from cluster.commands import board_import_run
+from cluster.commands.api import Api
 from cluster.local_ring.ring import LocalRing
 from tests.integration.commands.test_past_command import Board, causes
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
@@ -220,23 +222,94 @@ async def test_the_recipe_copies_a_date_that_has_not_begun_in_the_new_zone(ring,
         await twin.shows(window, ann=15)
 
 
-async def test_a_repeated_merge_moves_a_copied_guest_in_running_windows(ring, board, tmp_path):
-    twin, guest, user = Board(ring.agent, tmp_path), f"guest-{board.name}", f"ann-{board.name}"
-    for each in (board, twin):
-        await each.define("--rule sum --window all --window day --window week")
-    await ring.add(board.name, guest, 100)
-    await ring.advance(days=1)
-    await ring.game.merge_member(guest, into=user)
-    await ring.add(board.name, user, 5)
-    days, totals = tmp_path / "days.csv", tmp_path / "totals.csv"
-    await board.cli.says("board", "export", board.name, "--past", "--output", days)
-    await board.cli.says("board", "export", board.name, "--window", "all", "--output", totals)
+async def copy_of(ring, board, folder, definition):
+    """Follow the guide's recipe twice."""
+    twin = Board(ring.agent, folder)
+    await twin.define(definition)
+    _, copy, _ = scripts("docs/guides/export.md", "Copy a board")
+    copy = copy.replace("steps-2", twin.name).replace("steps", board.name)
+    await Terminal(folder, ring.agent.url).run(copy + copy)
+    return twin
 
-    await twin.cli.says("board", "import", twin.name, days, "--past", "--at-column", "scored_at")
-    await ring.game.merge_member(guest, into=user)
-    await twin.cli.says("board", "import", twin.name, totals)
-    for window in ("all", "week"):
-        await twin.shows(window, **{user: 105})
+
+@pytest.mark.parametrize(
+    ("rule", "first_day", "total"),
+    [("sum", 130, 135), ("best", 100, 100), ("best --order low", 10, 5), ("latest", 20, 5)],
+)
+async def test_the_recipe_follows_a_chain_of_merges(ring, board, tmp_path, rule, first_day, total):
+    definition = f"--rule {rule} --window all --window day --window week --window last:7d"
+    guest, device, ann, bob = (f"{name}-{board.name}" for name in ("guest", "device", "ann", "bob"))
+    write = ring.add if rule == "sum" else ring.score
+    await board.define(definition)
+    for member, score in ((ann, 10), (bob, 7), (guest, 100), (device, 20)):
+        await ring.advance(minutes=1)
+        await write(board.name, member, score)
+    await ring.advance(days=1)
+    await ring.game.merge_member(guest, into=device)
+    await ring.game.merge_member(device, into=ann, boards=[board.name])
+    await write(board.name, ann, 5)
+
+    twin = await copy_of(ring, board, tmp_path, definition)
+    for window in ("all", "week", "last:7d"):
+        for each in (board, twin):
+            await each.shows(window, **{ann: total, bob: 7})
+    await twin.shows(f"day:{ring.day(1)}", **{ann: first_day, bob: 7})
+
+
+async def past_rows(board, folder, *options):
+    file = folder / "past.jsonl"
+    await board.cli.says("board", "export", board.name, "--past", "--output", file, *options)
+    rows = map(json.loads, file.read_text().splitlines())
+    return [(row["member"], row["score"]) for row in rows]
+
+
+async def test_an_export_follows_only_the_merges_of_its_board(ring, board, tmp_path):
+    """Only a sliding window has the merge, and the transfers take several pages."""
+    other, guest, ann = Board(ring.agent, tmp_path), f"guest-{board.name}", f"ann-{board.name}"
+    for each in (board, other):
+        await each.define("--rule sum --decimals 1 --window day,keep=90d --window last:7d")
+        await each.load("".join(f"{ring.day(age)},bob,1\n" for age in range(1, 61)))
+        await ring.add(each.name, guest, 0.1)
+        await ring.add(each.name, ann, 0.2)
+    await ring.advance(days=1)
+    await ring.game.merge_member(guest, into=ann, boards=[board.name])
+    older, unmerged = [("bob", 1)] * 60, [(ann, 0.2), (guest, 0.1)]
+    assert await past_rows(board, tmp_path) == [*older, (ann, 0.3)]
+    assert await past_rows(board, tmp_path, "--keep-guests") == older + unmerged
+    assert await past_rows(other, tmp_path) == older + unmerged
+    await board.cli.says("ban", ann)
+    assert await past_rows(board, tmp_path) == older
+
+
+@pytest.mark.parametrize("cause", ["repeat its merge", "kept another", "was erased"])
+async def test_an_export_rejects_a_merge_that_a_copy_would_get_wrong(ring, board, tmp_path, cause):
+    guest, ann, file = f"guest-{board.name}", f"ann-{board.name}", tmp_path / "days.csv"
+    await board.define("--rule latest --window all --window day")
+    if cause == "kept another":
+        await ring.score(board.name, ann, 1)
+    await ring.advance(minutes=1)
+    await ring.score(board.name, guest, 100)
+    await ring.advance(days=1)
+    await ring.game.merge_member(guest, into=ann)
+    if cause == "repeat its merge":
+        await ring.score(board.name, guest, 3)
+    if cause == "was erased":
+        await ring.game.erase(ann)
+    message = await board.cli.fails("board", "export", board.name, "--past", "--output", file)
+    assert (guest in message, cause in message, file.exists()) == (True, True, False)
+    await board.cli.says("ban", guest)
+    assert await past_rows(board, tmp_path) == [(ann, 1)] * (cause == "kept another")
+
+
+async def test_an_export_of_an_earlier_generation_reads_only_its_stored_days(ring, board, tmp_path):
+    await board.define("--rule sum --window day,keep=400d")
+    await board.load(f"{ring.day(300)},ann,1\n{ring.day(20)},bob,2\n")
+    generation = (await board.cli.answers("board", "show", board.name))["generation"]
+    await board.cli.says("board", "reset", board.name, "--yes")
+    with patch.object(Api, "get", autospec=True, side_effect=Api.get) as get:
+        rows = await past_rows(board, tmp_path, "--generation", generation)
+    assert rows == [("ann", 1), ("bob", 2)]
+    assert get.call_count == 9  # three for the board, and two each for today and the stored days
 
 
 @pytest.mark.parametrize(("hour_keep", "window"), [("1d", "day"), ("30d", "hour")])

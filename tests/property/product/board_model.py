@@ -96,6 +96,7 @@ class Board:
         self.buckets = {}  # by day, for the sliding window
         self.tier_changes = defaultdict(list)  # by member, those that are not results
         self.yesterday = None  # the ranks at the start of today
+        self.users = {}  # by guest, where a merge has moved a score of this board
         self.is_deleted = False
 
     def windows_at(self, time):

@@ -3,17 +3,29 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from copy import copy
 from dataclasses import replace
 from math import inf
 
+import pytest
+
 from tests.property.product.board_model import ASSIGNED, Board, TierChange
-from tests.property.product.comparison import ResponseError, expect
+from tests.property.product.comparison import MismatchError, ResponseError, expect
 from tests.property.product.model import REGIONS, require
 from tests.property.product.scores import Result, new_score
 from tests.property.product.step import Step, step
 from tests.property.product.steps_scoring import groups_field
-from tests.property.product.windows import ALL, DAY, GRACE, SEASON, day_at, sliding_days, timestamp
+from tests.property.product.windows import (
+    ALL,
+    DAY,
+    GRACE,
+    SEASON,
+    SLIDING,
+    day_at,
+    sliding_days,
+    timestamp,
+)
 
 
 def _current_window(board, name):
@@ -491,14 +503,51 @@ class Copy(Step):
             model.note("exports", self.board, member)
 
     def _days(self, board):
-        """The score by date and member, in the days that are retained."""
-        days = [each for each in board.windows.values() if each.name == "day"]
+        """The score by date and member, in the days that are retained, oldest first."""
+        days = [each for _, each in sorted(board.windows.items()) if each.name == "day"]
         return {
-            (day.id.removeprefix("day:"), row.member): board.definition.shown(row.score)
+            (day.id.removeprefix("day:"), row.member): board.table(day).scores[row.member]
             for day in days
             if not board.has_expired(day)
             for row in board.rows(day)
         }
+
+    def _accounts(self, board):
+        """As `_days`, but with lists of scores, because guests count as their users."""
+        accounts = defaultdict(list)
+        for (date, member), score in self._days(board).items():
+            user = board.users.get(member, member)
+            if not board.is_hidden(user):
+                accounts[date, user].append(score)
+        return accounts
+
+    def _combined(self, board, scores):
+        definition, values = board.definition, [each.value() for each in scores]
+        if definition.rule == "latest":
+            return self._newest(board, scores).value()
+        best = min if definition.order == "low" else max
+        return sum(values) if definition.rule == "sum" else best(values)
+
+    def _newest(self, board, scores):
+        return max(scores, key=lambda it: (it.winner().at, it.member not in board.users))
+
+    def _is_inexact(self, board):
+        """Whether the guide says that the export fails."""
+        guests = {member for _, member in self._days(board)} & board.users.keys()
+        running = [board.rows(each) for each in board.windows_at(board.model.now)]
+        running += [board.sliding_rows()] if SLIDING in board.definition.windows else []
+        ranked = {(row.member, row.score) for rows in running for row in rows}
+        if any(board.is_erased(board.users[guest]) for guest in guests):
+            return True
+        if any(member in guests for member, _ in ranked):
+            return True
+        if board.definition.rule != "latest":
+            return False
+        newest = {user: self._newest(board, it) for (_, user), it in self._accounts(board).items()}
+        return any(
+            member in newest and newest[member].member != member and newest[member].value() != score
+            for member, score in ranked
+        )
 
     async def send(self, ring, model):
         board, name = model.board(self.board), f"copy-{model.now}"
@@ -507,6 +556,11 @@ class Copy(Step):
         document["groups"] = [each for each in document.get("groups", ()) if "tiers" not in each]
         document.pop("review", None)
         await ring.compare([self.board])
+        if self._is_inexact(board):
+            options = "--past", "--output", ring.folder / "inexact.jsonl"
+            with pytest.raises(MismatchError, match="a copy would be wrong"):
+                await ring.command(model.home, "board", "export", self.board, *options)
+            return
         await ring.write("create_board", model.home, document, board=name)
         await ring.converge()
 
@@ -519,14 +573,21 @@ class Copy(Step):
         await ring.command(model.home, "board", "import", name, file, "--past")
         _, rows = await export(name, "--past")
         copied = {(row["date"], row["member"]): row["score"] for row in rows}
-        ring.expect(f"the copied days of {self.board}", copied, self._days(board))
+        days = {key: self._combined(board, it) for key, it in self._accounts(board).items()}
+        shown = board.definition.shown
+        expected = {key: shown(score) for key, score in days.items()}
+        ring.expect(f"the copied days of {self.board}", copied, expected)
 
         if board.definition.rule == "sum" and "all" in board.definition.windows and board.rows(ALL):
             file, _ = await export(self.board, "--window", "all")
             await ring.command(model.home, "board", "import", name, file, "--update")
             _, rows = await export(name, "--window", "all")
-            totals = {row.member: board.definition.shown(row.score) for row in board.rows(ALL)}
-            copied = {row["member"]: row["score"] for row in rows if row["member"] in totals}
-            ring.expect(f"the copied totals of {self.board}", copied, totals)
+            totals = defaultdict(int)  # as the guide says, a removal from `all` is not copied
+            for (_, member), score in days.items():
+                totals[member] += score
+            totals |= {row.member: row.score for row in board.rows(ALL)}
+            copied = {row["member"]: row["score"] for row in rows}
+            expected = {member: shown(score) for member, score in totals.items()}
+            ring.expect(f"the copied totals of {self.board}", copied, expected)
         await ring.write("retire_board", model.home, board=name)
         await ring.write("delete_board", model.home, board=name)

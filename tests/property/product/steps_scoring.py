@@ -287,6 +287,8 @@ class Merge(Step):
             table = board.table(window)
             if guest in table.scores and guest not in table.disqualified:
                 has_score = bool(table.scores[guest])
+                if has_score:
+                    board.users[guest] = self.user
                 user, known = table.score(self.user), [*table.score(self.user).results]
                 table.scores[guest].move_to(user, now)
                 is_entry = board.definition.rule in ("best", "latest")  # even a corrected score
@@ -296,6 +298,8 @@ class Merge(Step):
         for day in sliding_days(now):
             bucket = board.bucket(day.start)
             if bucket and guest in bucket.scores:
+                if bucket.scores[guest]:
+                    board.users[guest] = self.user
                 bucket.scores[guest].move_to(bucket.score(self.user), now)
 
     def _move_groups(self, table, now, *, has_score):
