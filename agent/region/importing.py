@@ -157,6 +157,7 @@ async def _import_here(region: Region, rows: Rows) -> ImportReceipt:
             raise
         detail = f"only some rows were imported: {error.detail}"
         raise Indefinite(detail, hint="repeat the request") from None
+    summary.refused.sort(key=lambda error: error.index)
     state = region.queue.state
     if not rows.dry_run:
         region.counts.accepted += len(rows.entries) - len(summary.refused)
