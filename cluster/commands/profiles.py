@@ -92,7 +92,10 @@ def import_profiles(api: Api, source: str, at: str | None, dry_run: bool, **opti
     """
     from cluster.commands.transfer.profile_import import SourceOptions, run_import
 
-    summary = run_import(api, source, SourceOptions(**options), at, dry_run=dry_run)
+    own = {name: options.pop(name) for name in SourceOptions._fields if name != "conventions"}
+    summary = run_import(
+        api, source, SourceOptions(**own, conventions=options), at, dry_run=dry_run
+    )
     for warning in summary.warnings:
         say(f"warning: {safe(warning)}", err=True)
     rows = plural(summary.rows, "profile")

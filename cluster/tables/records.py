@@ -6,7 +6,6 @@ import codecs
 import csv
 import gzip
 import re
-import shlex
 import sys
 import zlib
 from collections.abc import Container, Generator, Iterable, Iterator, Mapping, Sequence
@@ -21,14 +20,14 @@ from typing import Any, NamedTuple
 
 from agent.host.text_files import open_text
 from cluster.tables import workbook
-from cluster.tables.errors import InputError, LayoutError, MissingColumnError
+from cluster.tables.errors import InputError, LayoutError, MissingColumnError, answers_for
 from cluster.tables.fields import Field
 from cluster.tables.headers import NUMBER, no_header
 from cluster.tables.json_reader import JsonReader
 from cluster.tables.json_rows import JsonRows
 from cluster.tables.pages import Origin, Pages, add_pages
 from cluster.tables.quotes import joins_rows, needlessly_quoted
-from cluster.tables.splits import SplitValues, splits_text
+from cluster.tables.splits import UNEVEN_ROWS, SplitValues, splits_text
 
 HEADER_LINES_MAX = 50
 ROW_CHARS_MAX = 2**20
@@ -60,6 +59,7 @@ _EXPORT_HEADERS = (
 _PROFILE_EXPORT_HEADER = "member,name,data\r\n"  # common by itself, so it also needs the BOM
 _CHOOSE_QUOTES = "pass --quotes literal if quotes are part of values, or --quotes csv"
 _QUOTES = ("--quotes literal", "--quotes csv")
+_INCOMPLETE = ("--incomplete",)
 _GRAND_TOTAL = "Grand total"  # Google Analytics appends this cell to its row of totals
 _Header = tuple[int, list[str], str]  # its line number, cells and delimiter
 _Row = tuple[int, list[str], list[str]]  # a CSV row's first line number, lines and cells
@@ -197,7 +197,7 @@ class Records:
             place = f"{self.name}:{error.line}" if error.line else self.name
             if error.names:
                 raise MissingColumnError(f"{place}: {error}", place, error.names) from None
-            raise InputError(f"{place}: {error}") from None
+            raise InputError(f"{place}: {error}", error.answers) from None
         finally:
             pieces.close()
 
@@ -349,9 +349,9 @@ class Records:
             return [field.headers[0]]
         above = (line for line in head[:skipped] if not line.startswith("#TYPE "))  # PowerShell
         if delimiter == _SPACES or "".join(above).strip():
-            name = field.headers[0]
-            cause = f"may be the header or a name; pass {field.option} {name} if it is the header"
-            raise self._error(skipped + 1, f"{cause}, or --header {name} if every line is a name")
+            answers = f"{field.option} {field.headers[0]}", f"--header {field.headers[0]}"
+            remedy = f"pass {answers[0]} if it is the header, or {answers[1]} if it is a name"
+            raise self._error(skipped + 1, f"may be the header or a name; {remedy}", answers)
         return None
 
     def _given_header(self, names: list[str], head: list[str]) -> _Row:
@@ -377,11 +377,10 @@ class Records:
         columns = _Columns(header, [(i, self.fields[name]) for name, i in indexes.items()])
         numbers = columns.numbers
         if self._layout.header is None and any(NUMBER.fullmatch(header[i]) for i in numbers):
-            cause = (
-                "the name of the scores is a number, so this line may be a row; name the columns"
-            )
-            same = shlex.quote(",".join(header))
-            raise self._error(line, f"{cause} with --header, as {same:.200} if it is the header")
+            (same,) = answers_for("--header", [",".join(header)])
+            cause = "the name of the scores is a number, so this line may be a row"
+            remedy = f"name the columns with --header, as in {same:.200} if it is the header"
+            raise self._error(line, f"{cause}; {remedy}", ["--header NAMES"])
         splits = SplitValues(self.delimiter, columns.named, numbers, {*indexes.values()} - numbers)
         for row in self._filled_rows(rows, header):
             line, texts, cells = row
@@ -433,10 +432,10 @@ class Records:
         line, texts, cells = row
         if splits_text(cells) or self.delimiter == _SPACES:  # any cell may be the missing one
             cause = f"{self._mismatch(named, len(cells))}; remove the line if it is not a row"
-            raise self._error(line, f"{cause}, or pass --uneven-rows")
+            raise self._error(line, f"{cause}, or pass --uneven-rows", UNEVEN_ROWS)
         if not (texts[-1].endswith(("\n", "\r")) or self._layout.incomplete):
             cause = f"the last row has {len(cells)} of {named} columns; the file may be truncated"
-            raise self._error(line, f"{cause}; save it again, or pass --incomplete")
+            raise self._error(line, f"{cause}; save it again, or pass --incomplete", _INCOMPLETE)
 
     def _csv_rows(self, lines: Iterable[str], line: int, header: str) -> Iterator[_Row]:
         texts: list[str] = []
@@ -466,9 +465,10 @@ class Records:
                 yield line, texts, cells
                 line, texts, row_chars = line + len(texts), [], 0
         except csv.Error as error:
-            literal = ", or pass --quotes literal if they are part of values"
-            remedy = "" if self._layout.quotes else literal
-            raise self._error(line, f"invalid CSV ({error}); check the quotes{remedy}") from None
+            answers = () if self._layout.quotes else _QUOTES[:1]
+            remedy = "".join(f", or pass {each} if they are part of values" for each in answers)
+            cause = f"invalid CSV ({error}); check the quotes{remedy}"
+            raise self._error(line, cause, answers) from None
 
     def _mismatch(self, expected: int, actual: int) -> str:
         cause = f"expected {expected} columns, found {actual}"
@@ -534,7 +534,8 @@ def require_complete(files: Sequence[Records]) -> None:
         gap = max((lists[origin].gap() for origin in file.lists), default="")
         if gap and not file._layout.incomplete:
             remedy = "add the remaining pages, or pass --incomplete"
-            raise InputError(f"{file.name}: has only part of a list, because {gap}; {remedy}")
+            cause = f"has only part of a list, because {gap}"
+            raise InputError(f"{file.name}: {cause}; {remedy}", _INCOMPLETE)
 
 
 def _head(lines: Iterator[str]) -> list[str]:

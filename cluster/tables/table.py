@@ -20,7 +20,7 @@ from cluster.tables.errors import InputError, UndecidedError
 from cluster.tables.fields import Field
 from cluster.tables.numbers import number_readings
 from cluster.tables.records import Layout, Record, Records
-from cluster.tables.text import is_enclosed, read_backslashes, trimmed, unescape
+from cluster.tables.text import APOSTROPHES, is_enclosed, read_backslashes, trimmed, unescape
 from cluster.tables.times import COMPACT_HOUR, compact_hour, time_readings, unix_ms
 from cluster.tables.workbook import DIGITS_MAX
 
@@ -101,8 +101,8 @@ class Table:
         except ValueError as error:
             raise self.invalid(record, field, error) from None
         if text != value and not chosen and is_enclosed(value) and not self.records.is_saved_export:
-            cause = f"may mean {text!r:.60}; pass --apostrophes remove or --apostrophes keep"
-            raise self.invalid(record, field, cause)
+            cause = f"may mean {text!r:.60}; pass {' or '.join(APOSTROPHES)}"
+            raise self.invalid(record, field, UndecidedError(cause, APOSTROPHES))
         return text
 
     def choice(self, record: Record, field: str, names: Sequence[str]) -> str:

@@ -13,6 +13,8 @@ from typing import Any
 
 from cluster.tables.errors import UndecidedError
 
+APOSTROPHES = ("--apostrophes remove", "--apostrophes keep")
+_BACKSLASHES = ("--backslashes escapes", "--backslashes literal")
 _ROUNDED_ID = re.compile(r"\d(([.,]\d+)?[eE]\+|[.,]\d+[eE])\d{2,3}")
 _TEXT_FORMULA = re.compile(r'="([^"]*)"')
 _FORMULA_STARTS = tuple("=+-@\uff1d\uff0b\uff0d\uff20")  # also in full width
@@ -55,11 +57,8 @@ def unescape(cell: str, spaces: str | None, apostrophes: str | None = "remove") 
         if apostrophes == "remove" or _is_corrupt(text):
             return text
         if not is_enclosed(cell):
-            raise UndecidedError(
-                "starts with an apostrophe that may only mark it as text;"
-                " pass --apostrophes remove or --apostrophes keep",
-                ("--apostrophes remove", "--apostrophes keep"),
-            )
+            cause = "starts with an apostrophe that may only mark it as text"
+            raise UndecidedError(f"{cause}; pass {' or '.join(APOSTROPHES)}", APOSTROPHES)
     if formula := _TEXT_FORMULA.fullmatch(cell):
         return formula[1]
     if _is_corrupt(cell):
@@ -85,8 +84,8 @@ def read_backslashes(cell: str, backslashes: str | None) -> str:
     is_escaped = all(character in _ESCAPES for character in _ESCAPE.findall(cell))
     if backslashes is None:
         if is_escaped:
-            remedy = "pass --backslashes escapes or --backslashes literal"
-            raise ValueError(f"may have the escapes of a database dump; {remedy}")
+            cause = f"may have the escapes of a database dump; pass {' or '.join(_BACKSLASHES)}"
+            raise UndecidedError(cause, _BACKSLASHES)
         return cell
     if not is_escaped:
         raise ValueError("has an unknown escape, so it does not match --backslashes escapes")

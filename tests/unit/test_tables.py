@@ -577,7 +577,7 @@ def test_array_and_summary_need_an_option(tmp_path):
     ],
 )
 def test_rows_without_names_need_a_header(tmp_path, text, header):
-    with pytest.raises(InputError, match="--header$"):
+    with pytest.raises(InputError, match=r"--header$"):
         read_members(tmp_path, text)
     assert read_members(tmp_path, text, header=header) == [("/a", 68), ("/b", 7)]
 
@@ -655,3 +655,27 @@ def test_json_memory_does_not_grow_with_the_rows(tmp_path, start):
         assert tracemalloc.get_traced_memory()[1] < 8 * 2**20
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize(
+    ("text", "answers"),
+    [
+        ("member\tscore\na\\\\b\t5\n", ("--backslashes escapes", "--backslashes literal")),
+        ("member,score,note\nann,5", ("--incomplete",)),
+        (f'{{"rows": [{ANN}], "next": "b"}}', ("--incomplete",)),
+        ('{"member": 4, "score": 7}', ("--keys members", "--keys fields")),
+        (f'{{"a b": [{ANN}], "c": [{ANN}]}}', ("--json-key 'a b'", "--json-key c")),
+        (
+            "rank,member,score,reached_at\n1,'@_@',5,\n",
+            ("--apostrophes remove", "--apostrophes keep"),
+        ),
+        ("member,score,note\nann,1,200\nbob,950\n", ("--uneven-rows",)),
+        ("member,score,note\nann,1,x,\nbob,950,y\n", ("--uneven-rows",)),
+        ("member,score,note\nExported on 30 November, 2026\n", ("--uneven-rows",)),
+        ('member,score\n"The" Ace,1\n', ("--quotes literal",)),
+    ],
+)
+def test_error_has_an_answer_for_each_reading(tmp_path, text, answers):
+    with pytest.raises(InputError) as raised:
+        read_members(tmp_path, text)
+    assert raised.value.answers == answers

@@ -19,7 +19,8 @@ from agent.entry import check_in_path, name_bytes
 from agent.errors import Refused
 from agent.limits import DATA_BYTES_MAX, DATA_RAW_BYTES_MAX, DATA_TOTAL_BYTES_MAX
 from cluster.commands.api import Api
-from cluster.commands.terminal import CommandError, plural, progress_bar, safe
+from cluster.commands.terminal import CommandError, progress_bar, safe
+from cluster.commands.transfer.problems import Problems
 from cluster.commands.transfer.redis_access import (
     SCAN_COUNT,
     is_redis_url,
@@ -29,30 +30,21 @@ from cluster.commands.transfer.redis_access import (
 from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.spellings import similar_members
 from cluster.commands.transfer.spool import temporary_database
+from cluster.commands.transfer.tier_import import require_rows, validation
 from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
 from cluster.tables.records import NULLS, Record, rereadable
 from cluster.tables.table import Conventions, Table
 
 BATCH_ROWS = 2_000
-ERRORS_SHOWN_MAX = 10
-_CONVENTIONS = (
-    "spaces",
-    "quotes",
-    "apostrophes",
-    "uneven_rows",
-    "json_key",
-    "header",
-    "keys",
-    "sheet",
-    "incomplete",
-    "backslashes",
-)
 _NO_NAME = ("", "null", *NULLS)
 
 
 class SourceOptions(NamedTuple):
-    """The options of `tallyring profile import` that describe the source."""
+    """The options of `tallyring profile import` that describe the source.
+
+    `conventions` has the arguments of `Conventions`.
+    """
 
     redis_key: str | None
     redis_json: bool
@@ -60,16 +52,7 @@ class SourceOptions(NamedTuple):
     member_column: str | None
     name_column: str | None
     data_column: str | None
-    spaces: str | None
-    quotes: str | None
-    apostrophes: str | None
-    uneven_rows: bool
-    json_key: str | None
-    header: str | None
-    keys: str | None
-    sheet: str | None
-    incomplete: bool
-    backslashes: str | None
+    conventions: dict[str, Any]
 
 
 @dataclass(slots=True)
@@ -98,27 +81,23 @@ def run_import(
     _check_usage(source, options)
     summary = Summary(dry_run)
     read = _file_rows if options.redis_key is None else _hash_rows
-    rows = read(source, options)
-    try:
-        with closing(temporary_database()) as spool, progress_bar() as progress:
-            _spool(spool, rows, summary)
-            done = 0
-            for batch in () if dry_run else _batches(spool, at):
-                _send(api, batch, summary)
-                done += len(batch)
-                progress("Importing", done, summary.rows)
-    except InputError as error:
-        raise CommandError(safe(str(error))) from None
-    except sqlite3.Error as error:
-        hint = "set TMPDIR to a directory with free space"
-        raise CommandError(f"cannot spool the source: {error}", hint) from None
+    with closing(temporary_database()) as spool, progress_bar() as progress:
+        with validation() as problems:
+            _spool(spool, read(source, options), summary, problems)
+        require_rows(summary.rows, summary.unnamed, "name")
+        done = 0
+        for batch in () if dry_run else _batches(spool, at):
+            _send(api, batch, summary)
+            done += len(batch)
+            progress("Importing", done, summary.rows)
     return summary
 
 
 def _check_usage(source: str, options: SourceOptions) -> None:
     is_redis = is_redis_url(source, options.redis_key)
-    for name in ("member_column", "data_column", *_CONVENTIONS):
-        if is_redis and getattr(options, name):
+    columns = {"member_column": options.member_column, "data_column": options.data_column}
+    for name, value in (columns | options.conventions).items():
+        if is_redis and value:
             raise click.UsageError(f"--{name.replace('_', '-')} applies only to files")
     if is_redis and options.name_column and not options.redis_json:
         raise click.UsageError("--name-column applies only to files and --redis-json")
@@ -128,28 +107,18 @@ def _check_usage(source: str, options: SourceOptions) -> None:
         raise click.UsageError("--data-column cannot be combined with --no-data")
 
 
-def _spool(spool: sqlite3.Connection, rows: _Rows, summary: Summary) -> None:
-    """Store the last row of each member. Raises CommandError if any row is invalid."""
+def _spool(spool: sqlite3.Connection, rows: _Rows, summary: Summary, problems: Problems) -> None:
+    """Store the last row of each member."""
     spool.execute("CREATE TABLE profiles (member PRIMARY KEY, name, data)")
-    errors: list[str] = []
-    invalid = valid = 0
+    valid = 0
     for row in rows:
         if row is None:
             summary.unnamed += 1
         elif isinstance(row, InputError):
-            invalid += 1
-            errors += [safe(str(row))] * (invalid <= ERRORS_SHOWN_MAX)
+            problems.add(row)
         else:
             valid += 1
             spool.execute("REPLACE INTO profiles VALUES (?, ?, ?)", row)
-    if invalid:
-        heading = f"{plural(invalid, 'invalid row')}; nothing was imported"
-        raise CommandError("\n  ".join([heading, *errors]))
-    if not valid and summary.unnamed:
-        hint = "select the names with --name-column"
-        raise CommandError("no row has a name; nothing was imported", hint)
-    if not valid:
-        raise CommandError("the source contains no rows; nothing was imported")
     (summary.rows,) = spool.execute("SELECT count(*) FROM profiles").fetchone()
     summary.duplicates = valid - summary.rows
     summary.warnings += similar_members(spool, "profiles")
@@ -173,9 +142,8 @@ def _file_rows(source: str, options: SourceOptions) -> _Rows:
     if not options.no_data:
         header, is_named = options.data_column or "data", bool(options.data_column)
         fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=True)
-    conventions = Conventions(**{name: getattr(options, name) for name in _CONVENTIONS})
     with rereadable(Path(source)) as (path, name):
-        table = Table(path, fields, conventions, name)
+        table = Table(path, fields, Conventions(**options.conventions), name)
         for record in table.records:
             try:
                 yield _file_row(table, record)

@@ -1,21 +1,46 @@
-"""Reads and validates the file of `tallyring tier import`."""
+"""Reads and validates the file of `tallyring tier import`. Profile imports share its errors."""
 
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from agent.entry import check_in_path, name_bytes
 from agent.errors import Refused
-from cluster.commands.terminal import CommandError, plural, safe, say
+from cluster.commands.terminal import CommandError, safe, say
+from cluster.commands.transfer.problems import Problems, SourceError
 from cluster.commands.transfer.spellings import similar_members
 from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
 from cluster.tables.records import Record, rereadable
 from cluster.tables.table import Conventions, Table
 
-ERRORS_SHOWN_MAX = 10
+
+@contextmanager
+def validation() -> Iterator[Problems]:
+    """Collect the problems of a source that is being spooled, and raise them as a SourceError."""
+    problems = Problems()
+    try:
+        yield problems
+    except InputError as error:
+        problems.add(error)
+    except sqlite3.Error as error:
+        hint = "set TMPDIR to a directory with free space"
+        raise CommandError(f"cannot spool the source: {error}", hint) from None
+    if problems.count:
+        raise SourceError("nothing was imported", problems)
+
+
+def require_rows(rows: int, skipped: int, field: str) -> None:
+    """Reject a source without rows. The `skipped` ones have no value for `field`."""
+    if skipped and not rows:
+        hint = f"select the {field}s with --{field}-column"
+        raise CommandError(f"no row has a {field}; nothing was imported", hint)
+    if not rows:
+        raise CommandError("the source contains no rows; nothing was imported")
 
 
 def spool_tiers(
@@ -29,33 +54,18 @@ def spool_tiers(
         name: Field((options.pop(f"{name}_column"),), option=f"--{name}-column")
         for name in ("member", "tier")
     }
-    errors: list[str] = []
-    invalid = skipped = 0
-    try:
+    skipped = 0
+    with validation() as problems, rereadable(Path(source)) as (path, shown):
         spool.execute("CREATE TABLE tiers (member PRIMARY KEY, tier) WITHOUT ROWID")
-        with rereadable(Path(source)) as (path, shown):
-            table = Table(path, fields, Conventions(**options), shown)
-            for record in table.records:
-                try:
-                    skipped += not _add(spool, table, record, names)
-                except InputError as error:
-                    invalid += 1
-                    errors += [safe(str(error))] * (invalid <= ERRORS_SHOWN_MAX)
+        table = Table(path, fields, Conventions(**options), shown)
+        for record in table.records:
+            try:
+                skipped += not _add(spool, table, record, names)
+            except InputError as error:
+                problems.add(error)
         (rows,) = spool.execute("SELECT count(*) FROM tiers").fetchone()
         warnings = similar_members(spool, "tiers")
-    except InputError as error:
-        raise CommandError(safe(str(error))) from None
-    except sqlite3.Error as error:
-        hint = "set TMPDIR to a directory with free space"
-        raise CommandError(f"cannot spool the source: {error}", hint) from None
-    if invalid:
-        heading = f"{plural(invalid, 'invalid row')}; nothing was imported"
-        raise CommandError("\n  ".join([heading, *errors]))
-    if skipped and not rows:
-        hint = "select the tiers with --tier-column"
-        raise CommandError("no row has a tier; nothing was imported", hint)
-    if not rows:
-        raise CommandError("the source contains no rows; nothing was imported")
+    require_rows(rows, skipped, "tier")
     for warning in warnings:
         say(f"warning: {safe(warning)}", err=True)
     return rows, skipped
