@@ -79,12 +79,14 @@ class JsonRows:
 
     def locate(self, reader: JsonReader) -> None:
         """Decide from the first document where the rows are."""
-        if reader.kind != OBJECT:
+        if reader.kind != OBJECT and self._key == ROOT:
             return
-        first = self._first = reader.sample()
-        self._is_single = reader.kind == END
+        first = reader.sample()
+        if isinstance(first, dict):
+            self._first, self._is_single = first, reader.kind == END
         if self._chosen is not None:
-            self._is_keyed = self._lacks_member(first)
+            rows = _objects_at(first, "" if self._key == ROOT else f"{self._key}.")
+            self._is_keyed = any(not self._member.matches([*self._flattened(row)]) for row in rows)
         elif self._header or not self._fits(first):
             self._choose_table(first)
         if self._keys is not None:
@@ -118,12 +120,6 @@ class JsonRows:
             rows = self._rows(reader) if self._key == ROOT else self._pages(reader)
             for line, row in rows:
                 yield line, self._flattened(row)
-
-    def _lacks_member(self, first: _Object) -> bool:
-        """Whether the chosen object is keyed by member, instead of being one row."""
-        prefix = "" if self._key == ROOT else f"{self._key}."
-        row = next((each for path, each in _objects(first) if path == prefix), {})
-        return not self._member.matches([*self._flattened(row)])
 
     def _choose_table(self, first: _Object) -> None:
         """Prefer the tables whose rows have the required fields."""
@@ -299,6 +295,19 @@ def _objects(value: _Object, path: str = "") -> Iterator[tuple[str, _Object]]:
     for name, child in value.items():
         if isinstance(child, dict):
             yield from _objects(child, f"{path}{name}."[:KEY_CHARS_MAX])
+
+
+def _objects_at(value: object, path: str) -> Iterator[_Object]:
+    """Yield the objects at a path, which may lead through arrays."""
+    if isinstance(value, list) and path:
+        for element in value:
+            yield from _objects_at(element, path)
+    elif isinstance(value, dict):
+        if not path:
+            yield value
+        for name, child in value.items():
+            if path.startswith(f"{name}."):
+                yield from _objects_at(child, path.removeprefix(f"{name}."))
 
 
 def _has_only_numbers(row: _Object) -> bool:

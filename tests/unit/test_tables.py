@@ -679,3 +679,12 @@ def test_error_has_an_answer_for_each_reading(tmp_path, text, answers):
     with pytest.raises(InputError) as raised:
         read_members(tmp_path, text)
     assert raised.value.answers == answers
+
+
+@pytest.mark.parametrize("inner", ['{"member": 4, "score": 7}', '{"4": 7}'])
+@pytest.mark.parametrize(
+    ("text", "key"), [("ROWS", "a"), ('{"items": ROWS, "n": 1}\n' * 2, "items.a")]
+)
+def test_json_key_may_lead_through_arrays(tmp_path, text, key, inner):
+    rows = read_members(tmp_path, text.replace("ROWS", f'[{{"a": {inner}}}]'), json_key=key)
+    assert rows == [("4", 7)] * text.count("ROWS")
