@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 
 from agent.boards.definition import Definition
+from agent.boards.windows.spec import all_series
 from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, plural
 from cluster.commands.transfer.live_rows import Row, stored_rows
@@ -110,9 +111,17 @@ class MergedGuests:
         total = sum(definition.score_format.stored(row["score"]) for row in rows)
         return newest | {"score": definition.score_format.show(total)}
 
-    def check(self) -> None:
-        """Raise CommandError if the rows would not add up to the board's running windows."""
-        for window in self._definition.windows if self._users else ():
+    def check(self, since_ms: int) -> None:
+        """Raise CommandError if the rows would not add up to the board's running windows.
+
+        Args:
+            since_ms: the start of the newest exported window. A season's name selects it even
+                after its end, so one that had ended by then is skipped.
+        """
+        single = (each for each in all_series(self._definition.windows) if not each.repeats)
+        ended = {each.name for each in single if each.upcoming(since_ms) is None}
+        windows = [each for each in self._definition.windows if each.name not in ended]
+        for window in windows if self._users else ():
             for row in stored_rows(self._api, self._board, window.name, self._generation):
                 member = row["member"]
                 if member in self._users:

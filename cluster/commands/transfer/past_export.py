@@ -85,7 +85,7 @@ def export_past(
     has_data = definition.scoring.register is not None
     _write(output, rows(), columns, grouped, has_data=has_data)
     if guests:
-        guests.check()
+        guests.check(windows[-1].start_ms)
     return summary
 
 

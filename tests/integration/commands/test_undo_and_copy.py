@@ -281,6 +281,17 @@ async def test_an_export_follows_only_the_merges_of_its_board(ring, board, tmp_p
     assert await past_rows(board, tmp_path) == older
 
 
+async def test_an_export_accepts_a_guest_in_a_season_that_has_ended(ring, board, tmp_path):
+    guest, ann = f"guest-{board.name}", f"ann-{board.name}"
+    bounds = {"start": f"{ring.day(0)}T00:00:00Z", "end": f"{ring.day(-1)}T00:00:00Z"}
+    windows = ["all", "day", {"name": "season:cup", **bounds}]
+    await ring.game.define(board.name, rule="sum", windows=windows)
+    await ring.add(board.name, guest, 100)
+    await ring.advance(days=1)
+    await ring.game.merge_member(guest, into=ann)
+    assert await past_rows(board, tmp_path) == [(ann, 100)]
+
+
 @pytest.mark.parametrize("cause", ["repeat its merge", "kept another", "was erased"])
 async def test_an_export_rejects_a_merge_that_a_copy_would_get_wrong(ring, board, tmp_path, cause):
     guest, ann, file = f"guest-{board.name}", f"ann-{board.name}", tmp_path / "days.csv"

@@ -512,11 +512,15 @@ class Copy(Step):
             for row in board.rows(day)
         }
 
+    def _users(self, board):
+        """An agent of the last release cannot list merges, so the export keeps the guests."""
+        return {} if board.model.home in board.model.old_regions else board.users
+
     def _accounts(self, board):
         """As `_days`, but with lists of scores, because guests count as their users."""
         accounts = defaultdict(list)
         for (date, member), score in self._days(board).items():
-            user = board.users.get(member, member)
+            user = self._users(board).get(member, member)
             if not board.is_hidden(user):
                 accounts[date, user].append(score)
         return accounts
@@ -529,15 +533,17 @@ class Copy(Step):
         return sum(values) if definition.rule == "sum" else best(values)
 
     def _newest(self, board, scores):
-        return max(scores, key=lambda it: (it.winner().at, it.member not in board.users))
+        return max(scores, key=lambda it: (it.winner().at, it.member not in self._users(board)))
 
     def _is_inexact(self, board):
         """Whether the guide says that the export fails."""
-        guests = {member for _, member in self._days(board)} & board.users.keys()
-        running = [board.rows(each) for each in board.windows_at(board.model.now)]
+        guests = {member for _, member in self._days(board)} & self._users(board).keys()
+        now = board.model.now
+        seasons = [each for each in board.windows_at(day_at(now).start) if each.name == SEASON]
+        running = [board.rows(each) for each in (*board.windows_at(now), *seasons)]
         running += [board.sliding_rows()] if SLIDING in board.definition.windows else []
         ranked = {(row.member, row.score) for rows in running for row in rows}
-        if any(board.is_erased(board.users[guest]) for guest in guests):
+        if any(board.is_erased(self._users(board)[guest]) for guest in guests):
             return True
         if any(member in guests for member, _ in ranked):
             return True
@@ -565,13 +571,14 @@ class Copy(Step):
         await ring.converge()
 
         async def export(source, *options):
-            file = ring.folder / f"{source}-{model.now}-{len(options)}.jsonl"
+            file = ring.folder / f"{source}-{model.now}-{options[0]}.jsonl"
             await ring.command(model.home, "board", "export", source, "--output", file, *options)
             return file, [json.loads(line) for line in file.read_text().splitlines()]
 
-        file, _ = await export(self.board, "--past")
+        past = ["--past", *["--keep-guests"] * (model.home in model.old_regions)]
+        file, _ = await export(self.board, *past)
         await ring.command(model.home, "board", "import", name, file, "--past")
-        _, rows = await export(name, "--past")
+        _, rows = await export(name, *past)
         copied = {(row["date"], row["member"]): row["score"] for row in rows}
         days = {key: self._combined(board, it) for key, it in self._accounts(board).items()}
         shown = board.definition.shown
