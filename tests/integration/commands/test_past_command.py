@@ -83,7 +83,7 @@ def causes(document):
 
 
 async def test_the_guide(agent, board, game, tmp_path):
-    script = 'tallyring() { "$0" -m cluster.cli "$@"; }\n'
+    script = 'tallyring() { "$0" -m cluster.cli "$@"; }\npython() { "$0" "$@"; }\n'
     script += "\n".join(block.body for block in fences(page("docs/guides/import-history.md")))
     await asyncio.to_thread(
         subprocess.run,
@@ -100,7 +100,7 @@ async def test_the_guide(agent, board, game, tmp_path):
     explained = await board.cli.answers("explain", "pageviews", "/home")
     assert explained["sums"] == {"imported history": 790, "added": 5}
     board.name = "docviews"
-    await board.shows("all", **{"/docs": 37, "/blog": 9})
+    await board.shows("all", **{"/docs": 37, "/blog": 9, "007": 10})
     await board.shows("day:2040-02-02", **{"/docs": 12})
 
 
