@@ -95,7 +95,7 @@ def running_totals(history):
         for member, sums in history.grid().items()
         for day, total in zip(history.days(), accumulate(n or 0 for n in sums), strict=True)
     ]
-    return Saved([plain(sorted(rows, reverse=True))], ["--running-totals"])
+    return Saved([plain(sorted(rows, reverse=True))], ["--running-totals", "--no-baseline"])
 
 
 @shape
@@ -224,7 +224,14 @@ def one_column_per_date_with_running_totals(history):
     rows = [
         (member, 51.5, *accumulate(n or 0 for n in sums)) for member, sums in history.grid().items()
     ]
-    options = ["--columns", "dates", "--member-column", "Region", "--running-totals"]
+    options = [
+        "--columns",
+        "dates",
+        "--member-column",
+        "Region",
+        "--running-totals",
+        "--no-baseline",
+    ]
     return Saved([table([("Region", "Lat", *headers), *rows])], options)
 
 
@@ -239,11 +246,9 @@ def pivot_table(history):
 
 
 @shape
-def psql_unaligned(history):
-    rows = history.rows()
-    lines = ["day|page|views", *(f"{day}|{member}|{count}" for day, member, count in rows)]
+def psql_csv(history):
     options = ["--at-column", "day", "--member-column", "page", "--score-column", "views"]
-    return Saved(["\n".join([*lines, f"({len(rows)} rows)", "", ""])], options)
+    return Saved([table([("day", "page", "views"), *history.rows()], lineterminator="\n")], options)
 
 
 @shape

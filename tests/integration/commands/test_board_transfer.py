@@ -207,8 +207,9 @@ async def test_data_that_cannot_be_stored_is_reported(regions, cli, file):
     await regions.define("no-data", rule="sum")
     await regions.define("some-data", rule="best")
     file.write_text("member,score,data\nann,1,2026-11-30\n")
-    for board in ("no-data", "some-data"):
-        assert len((await cli.answers("board", "import", board, file))["warnings"]) == 1
+    assert len((await cli.answers("board", "import", "no-data", file))["warnings"]) == 1
+    board = "some-data"
+    assert "--no-data" in await cli.fails("board", "import", board, file)
     assert not (await cli.answers("board", "import", board, file, "--at-column=Data"))["warnings"]
     file.write_text(json.dumps([{"member": "ann", "score": 2, "data": "x" * 1_000}]))
     assert "--no-data" in await cli.fails("board", "import", board, file)
@@ -370,7 +371,7 @@ async def test_bad_input_and_dry_runs_write_nothing(regions, cli, file, old_redi
         "board", "import", "strict", with_password, "--redis-key=bad"
     )
     file.write_text("member,score\nann,1\nann,1\n")
-    summary = await cli.answers("board", "import", "strict", file, "--dry-run")
+    summary = await cli.answers("board", "import", "strict", file, "--dry-run", "--pages")
     assert (summary["rows"], summary["imported"], summary["duplicates"]) == (2, 1, 1)
     assert await scores(regions, "strict") == {}
 
@@ -505,14 +506,15 @@ async def test_groups_are_never_dropped_silently(regions, cli, file):
         assert "in.csv:1: groups.contry" in await cli.fails(*command)
     assert await scores(regions, "typos") == {}
     assert not (await cli.answers(*command, "--no-groups"))["warnings"]
+    file.write_text("rank,member,score,reached_at,groups.clan\n1,ann,1,,x")
+    (warning,) = (await cli.answers(*command))["warnings"]
+    assert "'groups.clan'" in warning
     for text, column in {
-        "rank,member,score,reached_at,groups.clan\n1,ann,1,,x": "groups.clan",
         '{"member": "ann", "score": 1, "groups": ["country:DE"]}': "groups",
         "member,score,Country\nann,1,DE": "Country",
     }.items():
         file.write_text(text)
-        (warning,) = (await cli.answers(*command))["warnings"]
-        assert repr(column) in warning
+        assert repr(column) in await cli.fails(*command)
     assert not (await cli.answers(*command, "--group-column=country"))["warnings"]
     assert await group_members(regions, "typos", "country") == {"DE": {"ann"}}
 
@@ -652,9 +654,7 @@ async def test_final_standings_export_and_never_change(regions, cli, file, tmp_p
     await eventually(exit_code, equals=0, poll_s=0.2)
     assert "window_closed" in await cli.fails("board", "import", "hourly", file, "--window", window)
     file.write_text(f"member,score,at\nlate,99,{at()}\n")
-    summary = await cli.answers("board", "import", "hourly", file, "--results")
-    assert (summary["too_late"], summary["closed"]) == (1, {window: 1})
-    assert summary["warnings"] == [importing.NOTHING_COUNTS]
+    assert "no row counts" in await cli.fails("board", "import", "hourly", file, "--results")
     await cli.says(*export, final, "--final")
     assert final.read_bytes() == live.read_bytes()
 

@@ -103,8 +103,7 @@ async def test_names_instead_of_ids_leave_no_rank_seat_or_promotion(ring, board,
     summary = await board.load(rows, *undo, header=header)
     assert (summary["undone"], summary["imported"], summary["warnings"]) == (18, 0, [])
     assert "history was undone" in await board.cli.says("explain", board.name, "Name 1")
-    repeat = await board.load(rows, *undo, header=header)
-    assert (repeat["undone"], repeat["unchanged"], repeat["reseated"]) == (0, 18, 0)
+    assert "nothing was undone" in (await board.refusal(rows, *undo, header=header))["detail"]
     for each in (board, twin):
         await ring.add(each.name, "late", 1)
     expected = {f"u{number}": 3 * (number + 1) for number in range(6)} | {"u0": 103, "late": 1}
@@ -156,7 +155,7 @@ async def test_a_certified_day_keeps_its_rows_but_a_day_in_grace_does_not(ring, 
         await board.shows(window, ann=5)
     final = await ring.game.final_top(board.name, "previous:day")
     assert [(row.member, row.score) for row in final.entries] == [("ann", 5), ("y", 2)]
-    assert not (await board.load(rows["x"], "--undo"))["missed"]
+    assert "nothing was undone" in (await board.refusal(rows["x"], "--undo"))["detail"]
     await board.cli.says("audit")
 
 

@@ -587,7 +587,7 @@ class Copy(Step):
 
         if board.definition.rule == "sum" and "all" in board.definition.windows and board.rows(ALL):
             file, _ = await export(self.board, "--window", "all")
-            await ring.command(model.home, "board", "import", name, file, "--update")
+            await ring.command(model.home, "board", "import", name, file, "--add", "--update")
             _, rows = await export(name, "--window", "all")
             totals = defaultdict(int)  # as the guide says, a removal from `all` is not copied
             for (_, member), score in days.items():

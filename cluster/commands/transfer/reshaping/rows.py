@@ -56,6 +56,7 @@ class RowReader:
         }
         keeps_results = validator.results and not validator.adds_results
         self._keeps_data = keeps_results or validator.rule.best_wins or validator.rule.last_wins
+        self._has_unstored_data = False
 
     def readings(self, source: int) -> Iterator[Reading]:
         """Yield each record that has a score. Raises InputError if reading cannot continue."""
@@ -72,9 +73,21 @@ class RowReader:
         """Yield the problems of whole columns, once all records are read."""
         options, records = self._options, self._table.records
         yield from self._times.problems()
-        yield from self._places.problems(records.name)
+        if not records.is_export:  # which may be edited, or copied to a board with another order
+            yield from self._places.problems(records.name)
         if not (options.no_groups or options.group_column or options.columns == "members"):
             yield from unread_groups(records, self._validator.definition)
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what the board cannot take from the file, once all records are read."""
+        records = self._table.records
+        if not self._is_dated:
+            yield from self._places.warnings()
+        if self._has_unstored_data:
+            yield "the column 'data' is left out: this board does not store data"
+        for header in () if self._options.no_groups else records.unread:
+            if header.startswith("groups.") and header not in records.fields:
+                yield f"the column {header!r} is left out: the board has no such grouping"
 
     def questions(self, record: Record) -> Iterator[InputError]:
         """The problems that an option would settle, of each cell by itself."""
@@ -176,6 +189,7 @@ class RowReader:
         if "data" not in record.values or table.records.shares_column("data"):
             return None
         if not (self._keeps_data or table.records.fields["data"].required):
+            self._has_unstored_data = True
             return None
         try:
             return json.dumps(table.document(record, "data"), sort_keys=True, allow_nan=False)

@@ -139,7 +139,7 @@ class Reshaper:
                 if self._stage_rows(index, rows, totals, table.records):
                     totals.resolve(is_export=table.records.is_export)
                     problems += rows.problems()
-                    source.warnings += [] if options.is_dated else places.warnings()
+                    source.warnings += rows.warnings()
             except MissingColumnError as error:
                 known = open_table(fields_among(error.names, fields))
                 sample = first_records(known.records)
