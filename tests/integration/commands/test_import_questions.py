@@ -161,6 +161,14 @@ async def test_weeks_as_numbers(board):
     assert await board.scores("week:2039-W40") == {"ann": 3}
 
 
+async def test_an_exported_date_that_has_not_begun_names_the_exact_times(board):
+    await board.define()
+    text = "date,member,score,scored_at\n2039-11-21,ann,5,2039-11-20T11:00:00Z\n"
+    assert "--at-column scored_at" in (await board.refusal(text))["errors"][0]
+    await board.load(text, "--past --at-column scored_at")
+    assert await board.scores() == {"ann": 5}
+
+
 async def test_an_import_in_which_no_row_counts_fails(board):
     await board.define("--window day", rule="best")
     error = await board.refusal(HEADER + days("ann", 5), "--results")

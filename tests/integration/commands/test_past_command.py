@@ -60,8 +60,10 @@ class Board:
     async def load(self, rows, *options, **file):
         return await self.cli.answers(*self.command(rows, "--results", "--past", *options, **file))
 
-    async def refusal(self, rows, *options):
-        result = await self.cli.call(*self.command(rows, "--past", "--json", *options))
+    async def refusal(self, rows, *options, header=HEADER):
+        result = await self.cli.call(
+            *self.command(rows, "--past", "--json", *options, header=header)
+        )
         assert result.exit_code == 1, result.output
         return json.loads(result.stdout)["error"]
 
