@@ -82,8 +82,8 @@ class ImportSummary(msgspec.Struct):
 
     `replaced` lists the rows that overwrite a different score: that of an earlier import or, with
     `replace`, any score. Imported history counts only if the row is too small to include it.
-    `added_to` lists the rows that add to a member's entries in a `sum`
-    window, with its previous total. `corrected` lists the rows that a correction supersedes.
+    `added_to` lists the rows that add to a member's entries in a `sum` window, with its previous
+    total. `corrected` lists the rows that a correction supersedes.
 
     A saved response with the same `origin` comes from this board, unless its `as_of` precedes
     `ring_created_at`, when the ring's first agent started. One with another secret's ID can come

@@ -22,6 +22,7 @@ class Problems:
     """Counts problems, and keeps the first ones and one for each open question.
 
     `questions` has the answers to each question. `codes` are those of the agent's errors.
+    `notes` help to answer the questions.
     """
 
     def __init__(self) -> None:
@@ -29,6 +30,7 @@ class Problems:
         self.shown: list[str] = []
         self.codes: set[str] = set()
         self.questions: list[Sequence[str]] = []
+        self.notes: list[str] = []
 
     def add(self, problem: InputError) -> None:
         """Include a problem."""
@@ -49,7 +51,10 @@ class SourceError(CommandError):
         lines = [detail, *map(safe, problems.shown)]
         if problems.count > len(problems.shown):
             lines.append(f"and {problems.count - len(problems.shown):,} more")
+        lines += map(safe, problems.notes)
         document = {"detail": detail, "count": problems.count, "errors": problems.shown}
+        if problems.notes:
+            document["notes"] = problems.notes
         hint = ""
         if command:
             hint = "replace each <placeholder> with one of its answers, and run:"

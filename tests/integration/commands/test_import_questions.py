@@ -564,7 +564,7 @@ async def test_one_message_has_every_question_and_no_token(board):
 async def test_columns_are_shown_and_not_guessed(board, text, options, first_values, asked):
     await board.define()
     error = await board.refusal(text, options)
-    assert first_values in "".join(error["errors"])
+    assert first_values in "".join(error["notes"])
     assert {answers[0] for answers in questions(error)} == asked
     unedited = await board.cli.call(*shlex.split(error["command"])[1:])
     assert (unedited.exit_code, await board.scores()) == (2, {})

@@ -36,18 +36,22 @@ def first_records(records: Records) -> list[Record]:
     return sample
 
 
-def missing_columns(
-    error: MissingColumnError, fields: Mapping[str, Field], sample: Sequence[Record]
-) -> Iterator[InputError]:
-    """Yield the error, what each column starts with, and a question for each missing field."""
-    if any(NUMBER.fullmatch(name) and not is_time(name) for name in error.names):
-        yield InputError(str(error), ["--header NAMES"])  # the line may be the first row
-        return
-    yield error
-    for name in filter(None, error.names[:NAMES_SHOWN_MAX]):
+def first_values(names: Sequence[str], sample: Sequence[Record]) -> Iterator[str]:
+    """Yield what each column starts with. The records have the fields of `fields_among`."""
+    for name in filter(None, names[:NAMES_SHOWN_MAX]):
         cells = (record.values.get(f"~{name}", "") for record in sample[:VALUES_SHOWN])
         if values := ", ".join(f"{cell!r:.40}" for cell in cells):
-            yield InputError(f"column {name!r:.40} starts with {values}")
+            yield f"column {name!r:.40} starts with {values}"
+
+
+def may_be_row(names: Sequence[str]) -> bool:
+    """Whether a line may be the first row of a file without a header."""
+    return any(NUMBER.fullmatch(name) and not is_time(name) for name in names)
+
+
+def missing_columns(error: MissingColumnError, fields: Mapping[str, Field]) -> Iterator[InputError]:
+    """Yield the error, and a question for each missing field."""
+    yield error
     for name, field in fields.items():
         if field.required and name in _ANSWERS and not field.matches(error.names):
             answers = _ANSWERS[name]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import cached_property, partial
 from itertools import chain, pairwise, repeat
@@ -16,6 +16,8 @@ from cluster.commands.transfer.reshaping.busy_members import merge_busy_members
 from cluster.commands.transfer.reshaping.columns import (
     fields_among,
     first_records,
+    first_values,
+    may_be_row,
     missing_columns,
     unread_times,
 )
@@ -141,11 +143,12 @@ class Reshaper:
                     problems += rows.problems()
                     source.warnings += rows.warnings()
             except MissingColumnError as error:
-                known = open_table(fields_among(error.names, fields))
-                sample = first_records(known.records)
-                problems += missing_columns(error, fields, sample)
-                questions = map(self._row_reader(known, places).questions, sample)
-                problems += {each.answers: each for each in chain(*questions)}.values()
+                if may_be_row(error.names):
+                    problems.append(InputError(str(error), ["--header NAMES"]))
+                else:
+                    known = open_table(fields_among(error.names, fields))
+                    problems += missing_columns(error, fields)
+                    problems += self._sample(known, error.names, places)
             except InputError as error:
                 problems.append(error)
         for problem in problems:
@@ -154,6 +157,13 @@ class Reshaper:
         source.left_out.update(excluded=rows.excluded.total())
         self._unseen_members -= {*rows.excluded, *table.records.unread}
         return source
+
+    def _sample(self, table: Table, names: Sequence[str], places: Places) -> Iterable[InputError]:
+        """Note the first values of each column, and return the questions about the known ones."""
+        sample = first_records(table.records)
+        self._stage.problems.notes += first_values(names, sample)
+        questions = map(self._row_reader(table, places).questions, sample)
+        return {each.answers: each for each in chain(*questions)}.values()
 
     def _row_reader(self, table: Table, places: Places) -> RowReader:
         is_ordered = self._validator.rule.last_wins
