@@ -35,7 +35,8 @@ from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.importing import Import, Summary
 from cluster.commands.transfer.past_import import PastImport
 from cluster.commands.transfer.past_undo import PastUndo
-from cluster.commands.transfer.problems import SourceError, command_with, is_placeholder
+from cluster.commands.transfer.printed_command import command_with, is_placeholder
+from cluster.commands.transfer.problems import SourceError
 from cluster.commands.transfer.redis_access import database_id, is_redis_url, masked
 from cluster.commands.transfer.redis_source import RedisSource, Selection
 from cluster.commands.transfer.reshaping.stage import Stage

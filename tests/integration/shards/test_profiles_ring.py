@@ -269,7 +269,7 @@ async def test_rows_without_a_name_are_counted_and_skipped(regions, tmp_path):
     assert (summary["changed"], summary["unnamed"]) == (2, 4)
     assert await stored_profiles(regions, players) == [None] * 4 + [("'-'", None), ('"Ace', None)]
     file.write_bytes(b"\xef\xbb\xbfmember,name,data\r\nunnamed0,NULL,\r\n")  # an export
-    assert len((await cli.answers("profile", "import", file))["warnings"]) == 1
+    assert (await cli.answers("profile", "import", file))["unnamed"] == 0
     assert await stored_profiles(regions, players[:1]) == [("NULL", None)]
 
 
