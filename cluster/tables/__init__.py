@@ -1,1 +1,5 @@
-"""Reads CSV and JSON files as spreadsheets and scripts save them."""
+"""Reads CSV, JSON and workbooks exactly, or rejects them with the cause.
+
+Start with `table.Table`, which parses cells as text, numbers and times. Its `records.Records`
+takes the rows from `csv_rows`, `json_rows` or `workbook`, and keeps the columns that `fields` name.
+"""

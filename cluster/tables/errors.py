@@ -10,20 +10,26 @@ class InputError(Exception):
     """Input is unusable. The message names the source and, if known, the line and column.
 
     If options can settle the matter, `answers` has one for each reading, such as
-    `--date-order dmy`. None of them is preferred.
+    `--date-order dmy`. None of them is preferred. The reader of a format sets only `line`, and
+    `Records` adds the `source`.
     """
 
-    def __init__(self, message: str, answers: Sequence[str] = ()) -> None:
+    def __init__(self, message: str, answers: Sequence[str] = (), *, line: int = 0) -> None:
         super().__init__(message)
         self.answers = tuple(answers)
+        self.line = line
+        self.source = ""
+
+    def __str__(self) -> str:
+        place = f"{self.source}:{self.line}" if self.line else self.source
+        return f"{place}: {self.args[0]}" if place else super().__str__()
 
 
 class MissingColumnError(InputError):
-    """A required column is missing. `names` are those of the likeliest header, at `place`."""
+    """A required column is missing. `names` are those of the likeliest header."""
 
-    def __init__(self, message: str, place: str, names: Sequence[str]) -> None:
-        super().__init__(message)
-        self.place = place
+    def __init__(self, message: str, names: Sequence[str], *, line: int = 0) -> None:
+        super().__init__(message, line=line)
         self.names = names
 
 
@@ -35,19 +41,9 @@ class UndecidedError(ValueError):
         self.answers = answers
 
 
-class LayoutError(Exception):
-    """The rows of a file cannot be found, or there are several plausible sets of them.
-
-    `line` is 0 for the whole file. `names` are a row's columns, if a required one is missing.
-    """
-
-    def __init__(
-        self, cause: str, line: int = 0, names: Sequence[str] = (), answers: Sequence[str] = ()
-    ) -> None:
-        super().__init__(cause)
-        self.line = line
-        self.names = names
-        self.answers = answers
+def undecided(cause: str, answers: Sequence[str], line: int = 0) -> InputError:
+    """The error for a file with several readings, which ends with the option for each."""
+    return InputError(f"{cause}; pass {' or '.join(answers)}", answers, line=line)
 
 
 def answers_for(option: str, values: Iterable[str]) -> tuple[str, ...]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 NAMES_SHOWN_MAX = 20
@@ -34,8 +34,14 @@ class Field(NamedTuple):
         return []
 
 
-def not_among(missing: Sequence[Field], names: Sequence[str]) -> str:
+def missing_fields(fields: Mapping[str, Field], names: Sequence[str]) -> list[Field]:
+    """The required fields that have no column among `names`."""
+    return [field for field in fields.values() if field.required and not field.matches(names)]
+
+
+def not_among(fields: Mapping[str, Field], names: Sequence[str]) -> str:
     """The end of the error for a file that has only the columns `names`."""
+    missing = missing_fields(fields, names)
     wanted = " or ".join(repr(field.headers[0]) for field in missing)
     listed = ", ".join(repr(name[:40]) for name in names[:NAMES_SHOWN_MAX]) or "empty lines"
     options = [field.option for field in missing if field.option]

@@ -1,47 +1,75 @@
-"""Names the cells of rows that have no keys: CSV lines and JSON arrays."""
+"""Finds the header among a file's first rows, and the column of each field in it."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
 
-from cluster.tables.errors import LayoutError
-from cluster.tables.fields import Field, not_among
+from cluster.tables.errors import InputError, MissingColumnError
+from cluster.tables.fields import Field, missing_fields, not_among
 
+HEADER_LINES_MAX = 50
+COLUMNS_MAX = 2**14  # as in Excel
+ROWS_SHOWN = 3
 NUMBER = re.compile(r"\s*[+-]?\d[\d.,: ]*")
+_EXPORT_HEADERS = (
+    {"rank", "member", "reached_at"},
+    {"date", "member", "scored_at"},
+    {"member", "tier", "source", "since"},
+)
 
 
-def no_header(missing: Sequence[Field], cells: Sequence[str], line: int) -> LayoutError:
-    """The error for the likeliest header, which lacks a field and may be the first row instead."""
+class Candidate(NamedTuple):
+    """A row that may be the header. A CSV line is one candidate per delimiter."""
+
+    line: int
+    cells: list[str]
+    delimiter: str = ""
+
+
+class Header:
+    """The `names` of the columns, as found on `line`, and the `indexes` of the fields among them.
+
+    `named` is the number of columns up to the last that has a name. `read` has the fields that are
+    not hints, by index. `is_export` is whether the names are those of Tallyring's exports.
+    """
+
+    def __init__(self, fields: Mapping[str, Field], names: list[str], line: int) -> None:
+        self.names, self.line = names, line
+        self.named = max((index + 1 for index, name in enumerate(names) if name.strip()), default=0)
+        self.is_export = any(export.issubset(names) for export in _EXPORT_HEADERS)
+        self.indexes: dict[str, int] = {}
+        self.read: list[tuple[int, Field]] = []
+        for name, field in fields.items():
+            matches = field.matches(names)
+            if matches:
+                self.indexes[name] = matches[0]
+            if matches and not field.is_hint:
+                if len(matches) > 1:
+                    raise InputError(f"duplicate column {names[matches[0]]!r}", line=line)
+                self.read.append((matches[0], field))
+
+
+def find_header(fields: Mapping[str, Field], candidates: Iterable[Candidate]) -> Candidate:
+    """Consume candidates until one has all required columns, or else report the closest."""
+    rejected = []
+    for candidate in candidates:
+        if not missing_fields(fields, candidate.cells):
+            return candidate
+        rejected.append(candidate)
+
+    def distance(row: Candidate) -> tuple[int, int, int]:
+        return len(missing_fields(fields, row.cells)), -sum(map(bool, row.cells)), row.line
+
+    line, cells, delimiter = min(rejected, key=distance, default=Candidate(1, []))
+    below = [r.cells for r in rejected if r.line > line and r.delimiter == delimiter and r.cells]
+    raise no_header(fields, [cells, *below], line)
+
+
+def no_header(fields: Mapping[str, Field], rows: list[list[Any]], line: int) -> MissingColumnError:
+    """The error for rows of which the first lacks a field, and so may not be a header at all."""
+    names = [str(cell).strip() for cell in rows[0] if cell != ""]
+    cause = f"no column {not_among(fields, names)}"
     remedy = "if this line is a row, name all columns in order with --header"
-    return LayoutError(f"no column {not_among(missing, cells)}; {remedy}", line, cells)
-
-
-class ArrayHeader:
-    """The column names of JSON arrays: `names`, or else the first array."""
-
-    def __init__(self, fields: Sequence[Field], names: list[str] | None) -> None:
-        self._fields, self._names = fields, names
-        self._is_checked = False
-
-    def row(self, cells: list[Any], line: int) -> dict[str, Any] | None:
-        """The cells by name; None for an empty row or the header. Raises LayoutError."""
-        if not cells:
-            return None
-        texts = [*map(str, cells)]
-        names = self._names = self._names or texts
-        if not self._is_checked:
-            self._check(names, line)
-        if len(cells) > len(names):
-            cause = f"expected {len(names)} columns, found {len(cells)}; name every column"
-            raise LayoutError(cause, line)
-        return None if texts == names else dict(zip(names, cells, strict=False))
-
-    def _check(self, names: list[str], line: int) -> None:
-        if missing := [f for f in self._fields if f.required and not f.matches(names)]:
-            raise no_header(missing, names, line)
-        for field in self._fields:
-            if len(matches := field.matches(names)) > 1 and not field.is_hint:
-                raise LayoutError(f"duplicate column {names[matches[0]]!r}", line)
-        self._is_checked = True
+    return MissingColumnError(f"{cause}; {remedy}", names, line=line)

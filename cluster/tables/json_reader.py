@@ -11,7 +11,8 @@ from typing import Any
 
 import ijson
 
-from cluster.tables.errors import LayoutError
+from cluster.tables.errors import InputError
+from cluster.tables.lines import ROW_CHARS_MAX
 
 OBJECT, ARRAY, END = "start_map", "start_array", "end_file"
 # ijson's C backend would turn half of a surrogate pair into "?", and so rename a member. It also
@@ -22,7 +23,6 @@ _HALF_PAIR = re.compile(
 _DIGITS_MAX = 2_000
 _LONG_NUMBER = re.compile(rf"[0-9](?<![0-9]{{2}})[0-9]{{{_DIGITS_MAX}}}")
 _CHUNK_CHARS = 2**14
-_SAMPLE_CHARS_MAX = 2**20
 _SAMPLE_FIELDS_MAX = 100  # per object
 _SAMPLE_FIELD_CHARS = 50  # what a field costs besides its name
 
@@ -30,15 +30,13 @@ _SAMPLE_FIELD_CHARS = 50  # what a field costs besides its name
 class JsonReader:
     """A cursor over ijson's events. `kind` is the first event of the next value, on `line`.
 
-    `pieces` are lines, or parts of long ones. Raises LayoutError if the text is invalid or a value
-    exceeds `chars_max`.
+    Raises InputError if the text is invalid, or a value exceeds ROW_CHARS_MAX.
     """
 
-    def __init__(self, pieces: Iterable[str], chars_max: int) -> None:
+    def __init__(self, lines: Iterable[str]) -> None:
         self.line = 1
-        self._chars_max = chars_max
         self._value_chars = self._sample_chars = 0
-        self._events = self._parse(pieces)
+        self._events = self._parse(lines)
         self.kind, self._content = next(self._events)
 
     def value(self) -> Any:
@@ -64,7 +62,7 @@ class JsonReader:
     def sample(self) -> Any:
         """Consume a value of any size, keeping only the start of each array and object."""
         self._sample_chars = 0
-        return self._sample(_SAMPLE_CHARS_MAX)
+        return self._sample(ROW_CHARS_MAX)
 
     def _sample(self, limit: int) -> Any:
         """A field may use half of what remains until `limit`, so that the next are seen too."""
@@ -104,50 +102,53 @@ class JsonReader:
         fields = {}
         while (name := next(self._events)[1]) is not None:
             if name in fields:
-                raise LayoutError(f"invalid JSON: the field {name!r:.60} occurs twice", self.line)
+                raise self._invalid(f"the field {name!r:.60} occurs twice")
             fields[name] = self._build(*next(self._events))
         return fields
+
+    def _invalid(self, cause: str) -> InputError:
+        return InputError(f"invalid JSON: {cause}", line=self.line)
 
     def _advance(self) -> None:
         self._value_chars = 0
         self.kind, self._content = next(self._events)
 
-    def _parse(self, pieces: Iterable[str]) -> Iterator[tuple[str, Any]]:
+    def _parse(self, lines: Iterable[str]) -> Iterator[tuple[str, Any]]:
         events = ijson.sendable_list()
         parser = ijson.basic_parse_coro(events, multiple_values=True)
         try:
-            for chunk in self._chunks(pieces):
+            for chunk in self._chunks(lines):
                 parser.send(chunk.encode())
                 yield from events
                 events.clear()
             parser.close()
         except (UnicodeDecodeError, InvalidOperation):
-            raise LayoutError("invalid JSON: an escape or exponent is invalid", self.line) from None
+            raise self._invalid("an escape or exponent is invalid") from None
         except ijson.JSONError as error:
             (message,) = error.args  # bytes if the excerpt starts or ends within a character
             message = message.decode(errors="ignore") if isinstance(message, bytes) else message
             cause, *excerpt = message.splitlines()[:2]
             near = "".join(f" near {text.strip()!r}" for text in excerpt if text.strip())
-            raise LayoutError(f"invalid JSON: {cause.rstrip('.')}{near}", self.line) from None
+            raise self._invalid(f"{cause.rstrip('.')}{near}") from None
         finally:
             with suppress(ijson.JSONError):  # if the caller stops early, the text is incomplete
                 parser.close()
         yield from events
         yield END, None
 
-    def _chunks(self, pieces: Iterable[str]) -> Iterator[str]:
+    def _chunks(self, lines: Iterable[str]) -> Iterator[str]:
         """A chunk has at most one line, because the parser does not count lines."""
         recent = " "
-        for piece in pieces:
+        for line in lines:
             self.line += recent.endswith(("\n", "\r"))
-            for start in range(0, len(piece), _CHUNK_CHARS):
-                chunk = piece[start : start + _CHUNK_CHARS]
+            for start in range(0, len(line), _CHUNK_CHARS):
+                chunk = line[start : start + _CHUNK_CHARS]
                 recent = recent[-16:] + chunk  # an escape may span two chunks
                 if "\\" in recent and _HALF_PAIR.search(recent, 1):
-                    raise LayoutError("invalid JSON: half of a surrogate pair", self.line)
+                    raise self._invalid("half of a surrogate pair")
                 if len(chunk) > _DIGITS_MAX and _LONG_NUMBER.search(chunk):
-                    raise LayoutError(f"invalid JSON: over {_DIGITS_MAX:,} digits", self.line)
-                if self._value_chars > self._chars_max:
-                    raise LayoutError(f"a value exceeds {self._chars_max:,} characters", self.line)
+                    raise self._invalid(f"over {_DIGITS_MAX:,} digits")
+                if self._value_chars > ROW_CHARS_MAX:
+                    raise self._invalid(f"a value exceeds {ROW_CHARS_MAX:,} characters")
                 self._value_chars += len(chunk)
                 yield chunk

@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, NamedTuple
 
-from cluster.tables.errors import LayoutError, answers_for
-from cluster.tables.fields import NAMES_SHOWN_MAX, Field, normalized, not_among
-from cluster.tables.headers import NUMBER, ArrayHeader
+from cluster.tables.errors import InputError, MissingColumnError, answers_for, undecided
+from cluster.tables.fields import NAMES_SHOWN_MAX, Field, missing_fields, normalized, not_among
+from cluster.tables.headers import NUMBER, ROWS_SHOWN, Header, no_header
 from cluster.tables.json_reader import ARRAY, END, OBJECT, JsonReader
+from cluster.tables.layout import Layout
+from cluster.tables.lines import Lines
 from cluster.tables.pages import (
     KEY_CHARS_MAX,
     Origin,
@@ -22,7 +25,6 @@ from cluster.tables.pages import (
     add_pages,
     keep_field,
     leaves,
-    origin_of,
     page_of,
 )
 
@@ -36,7 +38,7 @@ _RESPONSE_FIELD = re.compile(
 )
 _NOT_ARRAYS = "--header applies only to CSV and to rows that are JSON arrays"
 _Object = dict[str, Any]
-_Rows = Iterator[tuple[int, _Object]]
+_Rows = Iterator[tuple[int, _Object]]  # each with its line
 
 
 class _Table(NamedTuple):
@@ -48,22 +50,16 @@ class _Table(NamedTuple):
 
 
 class JsonRows:
-    """The rows under the dotted key `chosen`, or in the only plausible place.
+    """The line and the fields of each row. Selected nested fields have dotted names.
 
-    Call `locate`, `require_fields` and `read` in this order, each with a new reader of the file.
-    `keys` and `header` are as in `Layout`. `lists` has the file's pages of each list.
+    The rows are under the layout's `json_key`, or in the only plausible place. After they are read,
+    `lists` has the file's pages of each list.
     """
 
-    def __init__(
-        self,
-        fields: Mapping[str, Field],
-        chosen: str | None,
-        keys: str | None,
-        header: list[str] | None,
-    ) -> None:
+    def __init__(self, lines: Lines, fields: Mapping[str, Field], layout: Layout) -> None:
         self.lists: dict[Origin, Pages] = {}
-        self._chosen, self._keys, self._header = chosen, keys, header
-        self._arrays = ArrayHeader([*fields.values()], header)
+        self._lines, self._fields = lines, fields
+        self._chosen, self._keys, self._header = layout.json_key, layout.keys, layout.names
         self._required = [field for field in fields.values() if field.required]
         self._member = fields.get("member", Field(("member",)))
         self._value = next((f.headers[0] for f in self._required if f is not self._member), "")
@@ -71,54 +67,63 @@ class JsonRows:
         self._data = fields.get("data", Field(("data",)))
         headers = (normalized(name) for field in fields.values() for name in field.headers)
         self._dotted = [name for name in headers if "." in name and not name.startswith("groups.")]
-        self._key = chosen or ROOT
+        self._key = self._chosen or ROOT
         self._is_keyed = False
+        self._names: list[str] = []  # of the cells of arrays
         self._first: _Object | None = None  # a sample of the first document, if it is an object
         self._is_single = False  # whether that is the whole file
-        self._is_one_row = False  # whether one object was read as the file's only row
+        self._may_be_keyed = False  # whether an object that may hold rows was read as one row
 
-    def locate(self, reader: JsonReader) -> None:
+    def __iter__(self) -> _Rows:
+        self._locate()
+        self._require_fields()
+        return self._all_rows()
+
+    def _locate(self) -> None:
         """Decide from the first document where the rows are."""
-        if reader.kind != OBJECT and self._key == ROOT:
-            return
-        first = reader.sample()
-        if isinstance(first, dict):
-            self._first, self._is_single = first, reader.kind == END
-        if self._chosen is not None:
-            rows = _objects_at(first, "" if self._key == ROOT else f"{self._key}.")
-            self._is_keyed = any(not self._member.matches([*self._flattened(row)]) for row in rows)
-        elif self._header or not self._fits(first):
-            self._choose_table(first)
+        reader = JsonReader(self._lines)
+        if reader.kind == OBJECT:
+            first = self._first = reader.sample()
+            self._is_single = reader.kind == END
+            if self._chosen is not None:
+                rows = dict(_objects(first)).get("" if self._key == ROOT else f"{self._key}.")
+                self._is_keyed = rows is not None and not self._member.matches(
+                    [*self._flattened(rows)]
+                )
+            elif self._header or not self._fits(first):
+                self._choose_table(first)
         if self._keys is not None:
             self._is_keyed = self._keys == "members"
-        if self._key == ROOT and (origin := origin_of(first)).regions:
-            self.lists[origin] = Pages(saved_at=page_of(first, ROOT, 0).saved_at)
 
-    def require_fields(self, reader: JsonReader) -> None:
-        """Raise LayoutError if there are rows, but none has one of the required fields."""
-        unseen, first = self._required, None
-        for _, row in self.read(reader):
+    def _require_fields(self) -> None:
+        """Reject a file that has rows, of which none has one of the required fields."""
+        unseen, first = dict(self._fields), None
+        for _, row in self._all_rows():
             first = first or row
-            unseen = [field for field in unseen if not field.matches([*row])]
-            if not unseen:
+            unseen = {name: field for name, field in unseen.items() if not field.matches([*row])}
+            if not missing_fields(unseen, []):
                 return
         if first is None:
             return
         names = [name for name, _ in leaves(first)]
         cause = f"no row has a field {not_among(unseen, names)}"
-        if not self._is_one_row:
-            raise LayoutError(cause, names=names)
-        keys = [self._within(key) for key, each in first.items() if isinstance(each, dict | list)]
-        options = (*answers_for("--json-key", keys[:NAMES_SHOWN_MAX]), _KEYS[0])
-        raise LayoutError(f"{cause}; if this object is not a row, pass {' or '.join(options)}")
+        if self._may_be_keyed:
+            keys = [
+                self._within(key) for key, each in first.items() if isinstance(each, dict | list)
+            ]
+            options = " or ".join([*answers_for("--json-key", keys[:NAMES_SHOWN_MAX]), _KEYS[0]])
+            raise InputError(f"{cause}; if this object is not a row, pass {options}")
+        raise MissingColumnError(cause, names)
 
-    def read(self, reader: JsonReader) -> _Rows:
-        """Yield each row with its line. Selected nested fields have dotted names."""
-        if self._key != ROOT:
-            self.lists = {}  # `require_fields` has read some pages already
+    def _all_rows(self) -> _Rows:
+        self.lists = {}
+        if self._key == ROOT and self._first:  # a response about one member is no page of a list
+            origin, page = page_of(self._first, ROOT, 0)
+            if origin.regions:
+                self.lists[origin] = Pages(saved_at=page.saved_at)
+        reader = JsonReader(self._lines)
         while reader.kind != END:
-            rows = self._rows(reader) if self._key == ROOT else self._pages(reader)
-            for line, row in rows:
+            for line, row in self._rows(reader) if self._key == ROOT else self._pages(reader):
                 yield line, self._flattened(row)
 
     def _choose_table(self, first: _Object) -> None:
@@ -141,7 +146,7 @@ class JsonRows:
             outer = tuple("" if t.key == ROOT else f"{t.key}." for t in tables if t.is_keyed)
             tables = [t for t in tables if t.key == ROOT or not t.key.startswith(outer)]
         if len(tables) > 1:
-            raise _undecided("has several sets of rows", [table.key for table in tables])
+            raise _which_key("has several sets of rows", [table.key for table in tables])
         if tables:
             self._key, self._is_keyed, _ = tables[0]
         elif may_be_keyed and "id" not in first:
@@ -178,7 +183,7 @@ class JsonRows:
         for row in self._rows_under(reader, "", fields):
             count += 1
             yield row
-        add_pages(self.lists, origin_of(fields), page_of(fields, self._key, count))
+        add_pages(self.lists, *page_of(fields, self._key, count))
 
     def _rows_under(self, reader: JsonReader, path: str, fields: _Object) -> _Rows:
         """Search the next value, whose key is `path` without its last dot. Fills `fields`."""
@@ -201,42 +206,52 @@ class JsonRows:
             has_rows = reader.value() is None
         if not has_rows:
             cause = f"the value has no rows under {self._key!r:.60}"
-            keys = [table.key for table in self._tables(self._first or {})]
-            if keys and self._chosen is not None and self._key not in keys:
-                raise _undecided(cause, keys, line)
-            raise LayoutError(f"{cause}; remove it if it is not a page of rows", line)
+            remedy = "correct --json-key, or remove the value if it is not a page of rows"
+            raise InputError(f"{cause}; {remedy}", line=line)
 
     def _rows(self, reader: JsonReader) -> _Rows:
         """Read an array of rows, a keyed object, or one row."""
         if reader.kind == ARRAY and (self._key != ROOT or self._first is None):
-            for _ in reader.elements():
-                line, value = reader.line, reader.value()
-                if isinstance(value, list):
-                    if (row := self._arrays.row(value, line)) is not None:
-                        yield line, row
-                elif self._may_be_bare and not isinstance(value, dict):
-                    yield line, {self._value: value}
-                else:
-                    yield line, self._checked(value, line)
+            yield from self._listed_rows(reader)
         elif self._header:
-            raise LayoutError(_NOT_ARRAYS)
+            raise InputError(_NOT_ARRAYS)
         elif reader.kind == OBJECT and self._is_keyed:
             yield from self._keyed_rows(reader)
         else:
             line, value = reader.line, reader.value()
             row = self._checked(value, line)
-            self._is_one_row = self._is_single
+            self._may_be_keyed = self._is_single or self._key != ROOT
             if self._is_single and not self._keys and self._fits(row) and _has_only_numbers(row):
                 cause = "the keys of an object of numbers may be members, or the fields of one row"
-                raise LayoutError(f"{cause}; pass {' or '.join(_KEYS)}", line, answers=_KEYS)
+                raise undecided(cause, _KEYS, line)
             yield line, row
+
+    def _listed_rows(self, reader: JsonReader) -> _Rows:
+        """Rows that are arrays have the names of `header`, or else those in the first of them."""
+        elements = ((reader.line, reader.value()) for _ in reader.elements())
+        for line, value in elements:
+            if not isinstance(value, list):
+                is_bare = self._may_be_bare and not isinstance(value, dict)
+                yield line, {self._value: value} if is_bare else self._checked(value, line)
+                continue
+            texts = [*map(str, value)]
+            if texts and not self._names:
+                self._names = Header(self._fields, self._header or texts, line).names
+                if missing_fields(self._fields, self._names):
+                    below = (row for _, row in islice(elements, ROWS_SHOWN) if type(row) is list)
+                    raise no_header(self._fields, [value, *below], line)
+            if len(value) > len(self._names):
+                cause = f"expected {len(self._names)} columns, found {len(value)}"
+                raise InputError(f"{cause}; name every column", line=line)
+            if texts and texts != self._names:
+                yield line, dict(zip(self._names, value, strict=False))
 
     def _checked(self, row: object, line: int) -> _Object:
         """Reject a row that contains rows, such as a club with its members."""
         if not isinstance(row, dict):
-            raise LayoutError("not a JSON object; expected one object per row", line)
+            raise InputError("not a JSON object; expected one object per row", line=line)
         if self._header:
-            raise LayoutError(_NOT_ARRAYS, line)
+            raise InputError(_NOT_ARRAYS, line=line)
         if self._chosen is not None or {list, dict}.isdisjoint(map(type, row.values())):
             return row
         for table in self._tables(row, keys_are_members=False):
@@ -244,7 +259,7 @@ class JsonRows:
             is_data = (name == "data" or self._data.matches([name])) and self._fits(row)
             if table.fitting and table.key != ROOT and not is_data:
                 keys = [self._within(table.key), self._key]
-                raise _undecided("the object may be a row, or contain rows", keys, line)
+                raise _which_key("the object may be a row, or contain rows", keys, line)
         return row
 
     def _keyed_rows(self, reader: JsonReader) -> _Rows:
@@ -255,11 +270,12 @@ class JsonRows:
                 kinds.add(isinstance(value, dict))
             if len(kinds) > 1 or isinstance(value, list):
                 cause = f"{key!r:.60} is not a member's row like the others"
-                raise LayoutError(f"{cause}; remove it, or select the rows with --json-key", line)
+                remedy = "remove it, or select the rows with --json-key"
+                raise InputError(f"{cause}; {remedy}", line=line)
             if self._keys is None and _RESPONSE_FIELD.fullmatch(key):
                 cause = f"{key!r:.60} may be a member, or a field of a saved response or error"
                 remedy = "check the file, and pass --keys members if it is a member"
-                raise LayoutError(f"{cause}; {remedy}", line, answers=_KEYS)
+                raise InputError(f"{cause}; {remedy}", _KEYS, line=line)
             yield line, _with_key(key, value if isinstance(value, dict) else {self._value: value})
 
     def _within(self, key: str) -> str:
@@ -267,8 +283,7 @@ class JsonRows:
         return key if self._key == ROOT else f"{self._key}.{key}"
 
     def _fits(self, row: _Object) -> bool:
-        names = [*self._flattened(row)]
-        return all(field.matches(names) for field in self._required)
+        return not missing_fields(self._fields, [*self._flattened(row)])
 
     def _flattened(self, row: _Object) -> _Object:
         """Add the selected nested fields, and the API's nested `groups` and score columns."""
@@ -297,19 +312,6 @@ def _objects(value: _Object, path: str = "") -> Iterator[tuple[str, _Object]]:
             yield from _objects(child, f"{path}{name}."[:KEY_CHARS_MAX])
 
 
-def _objects_at(value: object, path: str) -> Iterator[_Object]:
-    """Yield the objects at a path, which may lead through arrays."""
-    if isinstance(value, list) and path:
-        for element in value:
-            yield from _objects_at(element, path)
-    elif isinstance(value, dict):
-        if not path:
-            yield value
-        for name, child in value.items():
-            if path.startswith(f"{name}."):
-                yield from _objects_at(child, path.removeprefix(f"{name}."))
-
-
 def _has_only_numbers(row: _Object) -> bool:
     return all(each is None or NUMBER.fullmatch(str(each)) for each in row.values())
 
@@ -319,6 +321,5 @@ def _with_key(key: str, row: _Object) -> _Object:
     return row if "member" in map(str.casefold, row) else {"member": key} | row
 
 
-def _undecided(cause: str, keys: Sequence[str], line: int = 0) -> LayoutError:
-    answers = answers_for("--json-key", keys[:NAMES_SHOWN_MAX])
-    return LayoutError(f"{cause}; pass {' or '.join(answers)}", line, answers=answers)
+def _which_key(cause: str, keys: Sequence[str], line: int = 0) -> InputError:
+    return undecided(cause, answers_for("--json-key", keys[:NAMES_SHOWN_MAX]), line)

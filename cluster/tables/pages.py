@@ -66,18 +66,7 @@ def keep_field(fields: dict[str, Any], name: str, value: Any) -> None:
         fields.update((k, leaf) for k, leaf in nested if _CURSOR.search(k) or _TOTAL.search(k))
 
 
-def origin_of(fields: dict[str, Any]) -> Origin:
-    """The list of a page. Responses about counters name no board or window."""
-    if "max_lag_ms" not in fields or not isinstance(fields.get("as_of"), dict):
-        return Origin()
-    board, window = str(fields.get("board", "counters")), str(fields.get("window", "all"))
-    subset = f"{fields.get('group')} {fields.get('member')}"
-    return Origin(
-        frozenset(fields["as_of"]), board, window, subset, str(fields.get("origin") or "")
-    )
-
-
-def page_of(fields: dict[str, Any], key: str, rows: int) -> Pages:
+def page_of(fields: dict[str, Any], key: str, rows: int) -> tuple[Origin, Pages]:
     """Describe a page that has `rows` under `key`. A false `has_more` overrules a cursor."""
     cursors = {name: value for name, value in fields.items() if _CURSOR.search(name)}
     is_last = any(value is False for value in cursors.values())
@@ -88,9 +77,15 @@ def page_of(fields: dict[str, Any], key: str, rows: int) -> Pages:
         is_about_rows = not parent or _PAGINATION.sub("", key).startswith(f"{parent}.")
         if is_about_rows and _TOTAL.search(name) and _COUNT.fullmatch(str(value)):
             total = max(total, int(value))
-    times = fields["as_of"].values() if origin_of(fields).regions else ()
-    saved_at = max((str(time or "") for time in times), default="")
-    return Pages(rows, total, cursor, bool(cursors) and not cursor, saved_at)
+    page = Pages(rows, total, cursor, bool(cursors) and not cursor)
+    if "max_lag_ms" not in fields or not isinstance(as_of := fields.get("as_of"), dict):
+        return Origin(), page
+    # Responses about counters name no board or window.
+    board, window = str(fields.get("board", "counters")), str(fields.get("window", "all"))
+    subset = f"{fields.get('group')} {fields.get('member')}"
+    origin = Origin(frozenset(as_of), board, window, subset, str(fields.get("origin") or ""))
+    saved_at = max((str(time or "") for time in as_of.values()), default="")
+    return origin, page._replace(saved_at=saved_at)
 
 
 def add_pages(lists: dict[Origin, Pages], origin: Origin, pages: Pages) -> None:

@@ -18,8 +18,9 @@ from typing import Any
 
 from cluster.tables.errors import InputError, UndecidedError
 from cluster.tables.fields import Field
+from cluster.tables.layout import Layout
 from cluster.tables.numbers import number_readings
-from cluster.tables.records import Layout, Record, Records
+from cluster.tables.records import Record, Records
 from cluster.tables.text import APOSTROPHES, is_enclosed, read_backslashes, trimmed, unescape
 from cluster.tables.times import COMPACT_HOUR, compact_hour, time_readings, unix_ms
 from cluster.tables.workbook import DIGITS_MAX

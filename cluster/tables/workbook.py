@@ -5,18 +5,22 @@ from __future__ import annotations
 import re
 import warnings
 import zlib
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing
 from datetime import date, datetime, time, timedelta
+from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
-from cluster.tables.errors import LayoutError, answers_for
+from cluster.tables.errors import InputError, answers_for, undecided
+from cluster.tables.fields import Field
+from cluster.tables.headers import HEADER_LINES_MAX, Candidate, Header, find_header
+from cluster.tables.layout import Layout
 
-MAGIC = b"PK\x03\x04"
 DIGITS_MAX = 15  # a spreadsheet rounds longer numbers
 _CORRUPT = (BadZipFile, zlib.error, LookupError, SyntaxError, TypeError, ValueError)
+_Rows = Iterator[tuple[int, list[Any]]]  # each with its number
 
 
 class Unusable(NamedTuple):
@@ -25,30 +29,54 @@ class Unusable(NamedTuple):
     cause: str
 
 
-def sheet_rows(path: Path, sheet: str | None) -> Generator[tuple[int, list[Any]], None, None]:
-    """Yield the number and values of each non-empty row. Raises LayoutError.
+def is_workbook(path: Path) -> bool:
+    """Whether a file starts like a ZIP archive, whatever its name."""
+    with path.open("rb") as file:
+        return file.read(4) == b"PK\x03\x04"
 
-    Dates and durations become text. `sheet` may be None if only one sheet has cells.
-    """
+
+def read_sheet(
+    path: Path, fields: Mapping[str, Field], layout: Layout, stack: ExitStack
+) -> tuple[Header, _Rows]:
+    """Return the header, and the rows below it with one cell for each of its columns."""
+    rows = _filled_rows(path, layout.sheet, stack)
+    line, names = 1, layout.names
+    if not names:
+        head = (Candidate(n, [*map(str, row)]) for n, row in islice(rows, HEADER_LINES_MAX))
+        line, names, _ = find_header(fields, head)
+    padded = ((n, row + [""] * (len(names) - len(row))) for n, row in rows)
+    return Header(fields, names, line), (each for each in padded if [*map(str, each[1])] != names)
+
+
+def require_values(line: int, header: Header, cells: list[Any], *, in_all_columns: bool) -> None:
+    """Reject a row with a value outside the named columns, or an unusable cell that is read."""
+    if any(cell != "" for cell in cells[header.named :]):
+        raise InputError("a value is in a column without a name", line=line)
+    for index in range(header.named) if in_all_columns else dict(header.read):
+        if isinstance(cell := cells[index], Unusable):
+            raise InputError(f"{header.names[index]}: {cell.cause}", line=line)
+
+
+def _filled_rows(path: Path, sheet: str | None, stack: ExitStack) -> _Rows:
+    """Dates and durations become text. `sheet` may be None if only one sheet has cells."""
     warnings.filterwarnings("ignore", module="openpyxl")  # about styles that it would not save
     try:
-        with ExitStack() as stack:
-            book = _open(path, stack, data_only=False)
-            title = _select_sheet(book, sheet)
-            no_results = (None, 0) if _awaits_calculation(path) else (None,)
-            # openpyxl returns either formulas or their results. Most sheets need no second pass.
-            results: Iterator[tuple[int, Any]] | None = None
-            for number, row in _rows(book[title]):
-                cells = row
-                if any(cell.data_type == "f" for cell in row):
-                    results = results or _rows(_open(path, stack, data_only=True)[title])
-                    cells = next(each for index, each in results if index == number)
-                values = [_value(*pair, no_results) for pair in zip(row, cells, strict=True)]
-                if any(value != "" for value in values):
-                    yield number, values
+        book = _open(path, stack, data_only=False)
+        title = _select_sheet(book, sheet)
+        no_results = (None, 0) if _awaits_calculation(path) else (None,)
+        # openpyxl returns either formulas or their results. Most sheets need no second pass.
+        results: Iterator[tuple[int, Any]] | None = None
+        for number, row in _rows(book[title]):
+            cells = row
+            if any(cell.data_type == "f" for cell in row):
+                results = results or _rows(_open(path, stack, data_only=True)[title])
+                cells = next(each for index, each in results if index == number)
+            values = [_value(*pair, no_results) for pair in zip(row, cells, strict=True)]
+            if any(value != "" for value in values):
+                yield number, values
     except _CORRUPT as error:
         cause = f"is not a valid .xlsx workbook ({error!s:.100}); save it as .xlsx or CSV"
-        raise LayoutError(cause) from None
+        raise InputError(cause) from None
 
 
 def _open(path: Path, stack: ExitStack, *, data_only: bool) -> Any:
@@ -71,12 +99,11 @@ def _select_sheet(book: Any, chosen: str | None) -> str:
         if any(cell.value is not None for _, row in _rows(sheet) for cell in row)
     ]
     if not titles:
-        raise LayoutError("the workbook is empty")
+        raise InputError("the workbook is empty")
     if chosen in titles or (chosen is None and len(titles) == 1):
         return chosen or titles[0]
     cause = "has several sheets" if chosen is None else f"has no rows in a sheet {chosen!r}"
-    answers = answers_for("--sheet", titles)
-    raise LayoutError(f"{cause}; pass {' or '.join(answers)}", answers=answers)
+    raise undecided(cause, answers_for("--sheet", titles))
 
 
 def _awaits_calculation(path: Path) -> bool:

@@ -75,6 +75,7 @@ def likes(*counts, **fields):
         (likes(5, 6, total=130, has_more=False), None),
         (likes(5, 6, total=130, next="c2") + likes(7, total=130, next=None), None),
         (likes(5, 6, total_likes=130, prizes={"total": 130}), None),
+        ('{"total": 2, "values": [["actor"], [], ["ann"]]}', "1 of a total of 2"),
         (likes(10**400, total=None), None),
     ],
 )

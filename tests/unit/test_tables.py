@@ -19,7 +19,7 @@ from cluster.commands.transfer.spool import Row, Spool
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
-from cluster.tables.records import ROW_CHARS_MAX
+from cluster.tables.lines import ROW_CHARS_MAX
 from cluster.tables.table import Conventions, Table
 from cluster.tables.text import csv_line, escape, json_cell, unescape
 
@@ -305,7 +305,7 @@ def test_json_row_that_contains_rows_needs_an_option(tmp_path):
         read(tmp_path, content)
     assert read(tmp_path, content, json_key=".") == [("ann", 5)]
     assert read(tmp_path, content, json_key="rivals") == [("bob", 3)]
-    with pytest.raises(InputError, match=r"--json-key .*rivals"):
+    with pytest.raises(InputError, match=r"no rows under 'rival'.*--json-key"):
         read(tmp_path, content, json_key="rival")
 
 
@@ -681,10 +681,14 @@ def test_error_has_an_answer_for_each_reading(tmp_path, text, answers):
     assert raised.value.answers == answers
 
 
-@pytest.mark.parametrize("inner", ['{"member": 4, "score": 7}', '{"4": 7}'])
 @pytest.mark.parametrize(
     ("text", "key"), [("ROWS", "a"), ('{"items": ROWS, "n": 1}\n' * 2, "items.a")]
 )
-def test_json_key_may_lead_through_arrays(tmp_path, text, key, inner):
-    rows = read_members(tmp_path, text.replace("ROWS", f'[{{"a": {inner}}}]'), json_key=key)
-    assert rows == [("4", 7)] * text.count("ROWS")
+def test_json_key_may_lead_through_arrays(tmp_path, text, key):
+    expected = [("4", 7)] * text.count("ROWS")
+    rows = text.replace("ROWS", '[{"a": {"member": 4, "score": 7}}]')
+    assert read_members(tmp_path, rows, json_key=key) == expected
+    keyed = text.replace("ROWS", '[{"a": {"4": 7}}]')
+    with pytest.raises(InputError, match="--keys members"):
+        read_members(tmp_path, keyed, json_key=key)
+    assert read_members(tmp_path, keyed, json_key=key, keys="members") == expected

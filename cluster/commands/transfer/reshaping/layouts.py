@@ -10,8 +10,10 @@ from typing import NamedTuple
 
 from cluster.tables.errors import InputError
 from cluster.tables.fields import NAMES_SHOWN_MAX, Field
+from cluster.tables.headers import COLUMNS_MAX
+from cluster.tables.layout import Layout
 from cluster.tables.periods import COMPACT_PERIOD, period_of
-from cluster.tables.records import COLUMNS_MAX, Layout, Record, Records
+from cluster.tables.records import Record, Records
 from cluster.tables.times import time_readings
 
 _UNNAMED = re.compile(r"(Unnamed: \d+)?")  # as pandas saves its index
