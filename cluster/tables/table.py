@@ -23,7 +23,6 @@ from cluster.tables.numbers import number_readings
 from cluster.tables.records import Record, Records
 from cluster.tables.text import APOSTROPHES, is_enclosed, read_backslashes, trimmed, unescape
 from cluster.tables.times import COMPACT_HOUR, compact_hour, time_readings, unix_ms
-from cluster.tables.workbook import DIGITS_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +86,6 @@ class Table:
         value = self._value(record, field)
         if type(value) not in (str, int):
             raise self.invalid(record, field, "is not text")
-        if self.records.is_workbook and isinstance(value, int) and abs(value) >= 10**DIGITS_MAX:
-            cause = "is a number that the spreadsheet may have rounded; enter long IDs as text"
-            raise self.invalid(record, field, cause)
         if not self.records.has_cells or isinstance(value, int):
             return str(value)
         chosen = self._conventions.apostrophes

@@ -18,13 +18,13 @@ from cluster.tables.fields import Field
 from cluster.tables.headers import HEADER_LINES_MAX, Candidate, Header, find_header
 from cluster.tables.layout import Layout
 
-DIGITS_MAX = 15  # a spreadsheet rounds longer numbers
+_DIGITS_MAX = 15  # a spreadsheet rounds longer numbers
 _CORRUPT = (BadZipFile, zlib.error, LookupError, SyntaxError, TypeError, ValueError)
 _Rows = Iterator[tuple[int, list[Any]]]  # each with its number
 
 
 class Unusable(NamedTuple):
-    """A cell without a value. It is an error only in a column that is imported."""
+    """A cell without an exact value. It is an error only in a column that is imported."""
 
     cause: str
 
@@ -122,6 +122,8 @@ def _value(source: Any, cell: Any, no_results: tuple[int | None, ...]) -> Any:
         return Unusable(f"has the error {value}")
     if value in no_results and source.data_type == "f" and cell.data_type != "str":
         return Unusable("has a formula without a stored value; save the file in a spreadsheet")
+    if isinstance(value, int | float) and abs(value) >= 10**_DIGITS_MAX:
+        return Unusable("has a long number that the spreadsheet may have rounded; enter it as text")
     if isinstance(value, float) and value.is_integer():
         return int(value)
     if isinstance(value, date | time | timedelta):

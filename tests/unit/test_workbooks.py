@@ -1,6 +1,7 @@
 """Workbooks are read by their stored values."""
 
 from datetime import date, datetime, time, timedelta
+from pathlib import Path
 
 import pytest
 from openpyxl import Workbook
@@ -11,6 +12,8 @@ from cluster.tables.table import Conventions, Table
 
 FIELDS = {"member": Field(("member",)), "score": Field(("score",), is_number=True)}
 HEADER = ["Member", "Score", "Note"]
+# Calculated and saved by LibreOffice Calc 7.4. Most scores and some names and times are formulas.
+CALC = Path(__file__).with_name("libreoffice.xlsx")
 
 
 def read(tmp_path, *sheets, kind="number", **conventions):
@@ -55,3 +58,31 @@ def test_several_sheets_need_an_option(tmp_path):
     with pytest.raises(InputError, match="--sheet 'Week 0' or --sheet 'Week 1'"):
         read(tmp_path, *sheets)
     assert read(tmp_path, *sheets, sheet="Week 1") == [("bob", 2)]
+
+
+def test_ids_times_and_formulas_saved_by_calc():
+    table = Table(CALC, FIELDS | {"at": Field(("at",))}, Conventions(sheet="Points"))
+    *rows, idle = table.records
+    assert idle.values == {"member": "idle"}  # its formula gives an empty text
+    assert [
+        (table.text(row, "member"), table.number(row, "score"), str(table.moment(row, "at")))
+        for row in rows
+    ] == [
+        ("1234567890123456789", 1234, "2026-02-01 13:00:05"),
+        ("123456789012345", 2468, "2026-01-02"),
+        ("007", 0, "2026-03-04 05:06:00"),
+        ("Zoë", 3, "2026-03-04 23:59:59.999000"),
+    ]
+
+
+def test_durations_saved_by_calc():
+    table = Table(CALC, FIELDS, Conventions(sheet="Laps", durations=True))
+    seconds = [table.number(row, "score") for row in table.records]
+    assert seconds == [61.234, 62.1, 90_001.5, 123.334, 59.5, 3_600]
+
+
+@pytest.mark.parametrize(("sheet", "column"), [("Rounded", "Member"), ("Large", "Score")])
+def test_long_numbers_that_calc_rounded_are_rejected(sheet, column):
+    table = Table(CALC, FIELDS, Conventions(sheet=sheet))
+    with pytest.raises(InputError, match=f":2: {column}: .*rounded"):
+        [(table.text(row, "member"), table.number(row, "score")) for row in table.records]
