@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from itertools import islice, zip_longest
 from typing import Any, NamedTuple
 
 from cluster.tables.errors import InputError, MissingColumnError
-from cluster.tables.fields import Field, missing_fields, not_among
+from cluster.tables.fields import NAMES_SHOWN_MAX, Field, missing_fields, not_among
 
 HEADER_LINES_MAX = 50
 COLUMNS_MAX = 2**14  # as in Excel
@@ -71,5 +72,9 @@ def no_header(fields: Mapping[str, Field], rows: list[list[Any]], line: int) -> 
     """The error for rows of which the first lacks a field, and so may not be a header at all."""
     names = [str(cell).strip() for cell in rows[0] if cell != ""]
     cause = f"no column {not_among(fields, names)}"
+    if any(map(NUMBER.fullmatch, names)):  # then the line is more likely a row
+        columns = zip_longest(*rows[:ROWS_SHOWN], fillvalue="")
+        for number, cells in enumerate(islice(columns, NAMES_SHOWN_MAX), 1):
+            cause += f"; column {number} starts with {', '.join(f'{c!r:.40}' for c in cells)}"
     remedy = "if this line is a row, name all columns in order with --header"
     return MissingColumnError(f"{cause}; {remedy}", names, line=line)

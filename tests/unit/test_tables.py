@@ -584,6 +584,17 @@ def test_rows_without_names_need_a_header(tmp_path, text, header):
 
 @pytest.mark.parametrize(
     "text",
+    ["ann;5\n\nbob;3\ncy;2\ndi;1\n", '[["ann", "5"], ["bob", "3"], ["cy", "2"], ["di", "1"]]'],
+)
+def test_error_for_a_file_without_a_header_shows_its_first_values(tmp_path, text):
+    with pytest.raises(InputError) as raised:
+        read_members(tmp_path, text)
+    assert "column 1 starts with 'ann', 'bob', 'cy';" in str(raised.value)
+    assert "column 2 starts with '5', '3', '2';" in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "text",
     [
         "member score\nPlayer 1 50\n",
         "member score level\nann          3\n",
