@@ -44,13 +44,10 @@ def shard_token(secret: bytes, region: str, ring: str) -> str:
 def secret_lines(content: bytes) -> list[bytes]:
     """The stripped lines of a secret file: UTF-8 if it is text, and otherwise its raw bytes.
 
-    Keys are derived from these bytes, so the result for a given file must never change. That is
-    why UTF-32 is accepted here, unlike in other files.
+    Keys are derived from these bytes, so the result for a given file must never change.
     """
-    is_utf32 = content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE))
-    with suppress(TextFileError, UnicodeDecodeError):
-        encoded = content.decode("utf-32").encode("utf-8-sig") if is_utf32 else content
-        content = decode_text(encoded, "the secret").encode()
+    with suppress(TextFileError):
+        content = decode_text(content, "the secret").encode()
     return [line.removeprefix(codecs.BOM_UTF8).strip() for line in content.splitlines()]
 
 
@@ -58,8 +55,8 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
     """Read the ring's secrets; empty lines and those that begin with `# ` are skipped.
 
     Raises:
-        ConfigError: unreadable or too large, no secret or too many, one shorter than 16 bytes, or a
-            line that could be either a comment or a secret.
+        ConfigError: unreadable, too large or UTF-32, no secret or too many, one shorter than 16
+            bytes, or a line that could be either a comment or a secret.
     """
     try:
         content = read_limited(path)
@@ -72,6 +69,11 @@ def read_secrets(path: Path) -> tuple[bytes, ...]:
             hint="create it with 'umask 077; openssl rand -hex 32 > ring.secret' and copy it to"
             " every agent",
         ) from error
+    if content.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        # 0.10.0 decoded such a file, so its raw bytes would be another key.
+        raise ConfigError(
+            "ring.secret_file", f"{path} is UTF-32 text", hint="save the same secret as UTF-8"
+        )
     stripped = secret_lines(content)
     lines = {
         number: line

@@ -37,12 +37,20 @@ def test_errors_name_the_file_and_cause_but_not_the_content(tmp_path, content, c
     assert "hunter2" not in str(raised.value)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 def test_secret_has_the_same_bytes_in_every_encoding(tmp_path, encoding):
     path = tmp_path / "secret"
     path.write_bytes(f"\ufeff{'5e' * 32}\r\n".encode(encoding))
     path.chmod(0o600)
     assert [*read_secrets(path)] == [b"5e" * 32]
+
+
+@pytest.mark.parametrize("encoding", ["utf-32-le", "utf-32-be"])
+def test_secret_in_utf_32_is_rejected_instead_of_giving_another_key(tmp_path, encoding):
+    path = tmp_path / "secret"
+    path.write_bytes(f"\ufeff{'5e' * 32}".encode(encoding))
+    with pytest.raises(ConfigError, match="UTF-32"):
+        read_secrets(path)
 
 
 @pytest.mark.parametrize(
