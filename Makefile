@@ -14,6 +14,8 @@
 #   make test-shards                  run the ring tests with four shards
 #   make durations [FROM=../clone]    refresh tests/durations.txt from the last .ci/run, and check the budgets
 #   make soak [MINUTES=10 ARGS="--seed 1000"]   run the simulator for MINUTES, then tests with random inputs, delays and date
+#   make simulate ARGS="--seed 7"     run the protocol in virtual time with faults; ARGS=--help lists the options
+#   make chaos [ARGS="--seconds 30"]  inject faults into a local ring, then verify every total
 #   make bench [ARGS=...]             run the benchmarks
 #   make lint                         run ruff, import-linter and mypy
 #   make format                       apply ruff's fixes and formatting
@@ -56,7 +58,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help try puzzle demo manual check test test-changed test-slow test-all test-date test-shards durations bench soak lint format docs kubernetes typescript pictures clean distclean
+.PHONY: help try puzzle demo manual check test test-changed test-slow test-all test-date test-shards durations simulate chaos bench soak lint format docs kubernetes typescript pictures clean distclean
 
 help:
 	@sed -n 's/^#   //p' Makefile
@@ -116,15 +118,21 @@ test-shards: $(STAMP)
 durations: $(RUN)
 	@$(BIN)/python -m tests.durations '$(FROM)'
 
+simulate: $(STAMP)
+	@$(BIN)/python -m cluster.commands.simulate $(ARGS)
+
+chaos: $(STAMP)
+	@$(BIN)/python -m cluster.commands.chaos $(ARGS)
+
 bench: $(STAMP)
-	$(BIN)/python -m bench $(ARGS)
+	@$(BIN)/python -m bench $(ARGS)
 
 # These folders run most of their agents in the test's process, where delays can be injected.
 IN_PROCESS = $(addprefix tests/integration/,api gossip ranks store workers)
 RANDOM_DELAYS = --delay-seed=$$($(BIN)/python -c 'import random; print(random.randrange(10**6))')
 
 soak: $(STAMP)
-	$(BIN)/tallyring simulate --soak $(MINUTES) $(ARGS)
+	$(BIN)/python -m cluster.commands.simulate --soak $(MINUTES) $(ARGS)
 	$(BIN)/python -m tests.property.product.run --minutes $(MINUTES)
 	$(PYTEST) -m hypothesis --hypothesis-profile=random tests/property tests/unit
 	$(PYTEST) -m virtual_time $(RANDOM_DELAYS)

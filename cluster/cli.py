@@ -75,9 +75,6 @@ COMMANDS = {
     },
     "Testing and repair": {
         "demo": ("demo.demo", "Replay real data through a network partition."),
-        "simulate": ("simulate.simulate", "Run deterministic protocol simulations with faults."),
-        "chaos": ("chaos.chaos", "Inject faults into a local ring and verify totals."),
-        "bench": ("bench.bench", "Run the benchmarks (requires a source checkout)."),
         "rebuild": ("rebuild.rebuild", "Rebuild the region's Redis from the agent's database."),
     },
 }

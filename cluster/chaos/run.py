@@ -103,10 +103,11 @@ class Options:
         """The command that runs the same plan."""
         chosen = "" if set(self.faults) == set(Fault) else f" --faults {','.join(self.faults)}"
         machines = "" if self.machines == 1 else f" --machines {self.machines}"
+        backups = " --backups" if self.backups else ""
         return (
-            f"tallyring chaos --seed {self.seed} --seconds {self.seconds:g}"
+            f'make chaos ARGS="--seed {self.seed} --seconds {self.seconds:g}'
             f" --regions {self.regions} --shards {self.shards}{machines}{chosen}"
-            f"{' --backups' * self.backups}"
+            f'{backups}"'
         )
 
 

@@ -1,4 +1,4 @@
-"""`tallyring chaos` injects faults into a ring of real agents, and checks every total."""
+"""`make chaos` injects faults into a ring of real agents, and checks every total."""
 
 from __future__ import annotations
 
@@ -10,10 +10,7 @@ import click
 REGIONS_MAX = 8
 
 
-@click.command(
-    short_help="Inject faults into a local ring and verify totals.",
-    epilog="Example: tallyring chaos --seconds 30 --seed 7",
-)
+@click.command(epilog='Example: make chaos ARGS="--seconds 30 --seed 7"')
 @click.option("--seed", type=int, help="Seed for the fault schedule. Default: random.")
 @click.option(
     "--seconds",
@@ -67,3 +64,7 @@ def chaos(shards: str, machines: str, **options: Any) -> None:
     from cluster.commands.chaos_run import run_chaos
 
     run_chaos(shards=int(shards), machines=int(machines), **options)
+
+
+if __name__ == "__main__":
+    chaos()

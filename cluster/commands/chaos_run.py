@@ -40,7 +40,7 @@ def run_chaos(
     as_json: bool,
     **settings: Any,
 ) -> None:
-    """Run `tallyring chaos` with its options, and exit: 0 only if everything was right."""
+    """Run a chaos test with these options, and exit: 0 only if everything was right."""
     if folder is not None and folder.exists() and any(folder.iterdir()):
         raise CommandError(f"--keep: {folder} is not empty")
     if machines > shards:

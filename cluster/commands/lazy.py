@@ -36,7 +36,7 @@ DESTRUCTIVE = frozenset(
 class LazyGroup(click.Group):
     """A command group that knows its commands by name, without importing them.
 
-    All of them together load the simulator, the chaos tests and most of the agent: over a second.
+    Importing all of them would load most of the agent, and slow down every command.
 
     Args:
         lazy: by section of the group's help and by name, where each such command is in this

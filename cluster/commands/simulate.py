@@ -1,4 +1,4 @@
-"""`tallyring simulate` runs seeds of the simulator, and prints those that fail."""
+"""`make simulate` runs seeds of the simulator, and prints those that fail."""
 
 from __future__ import annotations
 
@@ -48,10 +48,7 @@ def _letters(ctx: click.Context, param: click.Parameter, value: str) -> frozense
     return letters
 
 
-@click.command(
-    short_help="Run deterministic protocol simulations with faults.",
-    epilog="Example: tallyring simulate --seed 7 --trace",
-)
+@click.command(epilog='Example: make simulate ARGS="--seed 7 --trace"')
 @click.option("--seed", type=int, help="Seed of the first run. Default with --soak: 0.")
 @click.option(
     "--runs", default=1, show_default=True, type=click.IntRange(1), help="Number of runs."
@@ -188,3 +185,7 @@ def _show_failed(report: Report) -> None:
         click.echo("  the shortest script that fails:")
     for sentence in report.script:
         say(f"  {sentence}")
+
+
+if __name__ == "__main__":
+    simulate()

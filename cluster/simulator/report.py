@@ -88,12 +88,12 @@ def simulate(
     if world.problems and shrink:
         script = shortest(settings, script)
         world = play(settings, script, trace=trace)
-    command = f"tallyring simulate --seed {seed}"
-    command += "" if steps == STEPS else f" --steps {steps}"
-    command += "" if agents is None else f" --agents {agents}"
-    command += "" if theme is None else f" --theme {theme}"
-    command += f" --omit {','.join(sorted(omit))}" if omit else ""
-    command += "" if store == "memory" else f" --store {store}"
+    options = f"--seed {seed}"
+    options += "" if steps == STEPS else f" --steps {steps}"
+    options += "" if agents is None else f" --agents {agents}"
+    options += "" if theme is None else f" --theme {theme}"
+    options += f" --omit {','.join(sorted(omit))}" if omit else ""
+    options += "" if store == "memory" else f" --store {store}"
     return Report(
         seed=seed,
         ok=not world.problems,
@@ -102,7 +102,7 @@ def simulate(
         events=len(script),
         exchanges=world.exchanges,
         agents=settings.agents,
-        command=command,
+        command=f'make simulate ARGS="{options}"',
         writes=world.writes,
         theme=settings.theme,
         trace=tuple(world.trace),

@@ -238,7 +238,8 @@ def test_shrunk_script_still_fails() -> None:
     report = simulate(seed, steps=80, theme="keyed", omit=omit, shrink=True)
     assert not report.ok
     assert report.script == tuple(ev.told(event) for event in short)
-    assert report.command == f"tallyring simulate --seed {seed} --steps 80 --theme keyed --omit O"
+    options = f"--seed {seed} --steps 80 --theme keyed --omit O"
+    assert report.command == f'make simulate ARGS="{options}"'
 
 
 def test_every_event_has_a_description() -> None:
@@ -266,7 +267,7 @@ def test_command_reports_failures_and_exits_with_1() -> None:
     result = CliRunner().invoke(command, [*arguments, "--json"])
     assert result.exit_code == 1
     failed = json.loads(result.output)["failed"][0]
-    assert failed["command"].endswith("--theme keyed --omit O")
+    assert failed["command"].endswith('--theme keyed --omit O"')
     assert failed["script"]
     text_result = CliRunner().invoke(command, arguments)
     assert "the shortest script that fails:" in text_result.output

@@ -39,11 +39,6 @@ def commands_of(group: click.Group, path: str = "tallyring") -> Iterator[tuple[s
             yield f"{path} {name}", command
 
 
-def answering(group: click.Group) -> list[str]:
-    """The words that call each command but `bench`, whose options are those of another program."""
-    return [path for path, _ in commands_of(group) if path != "tallyring bench"]
-
-
 def loaded_by(*commands: list[str], refused: bool = False) -> set[str]:
     """The modules that one process has loaded after these commands.
 

@@ -21,7 +21,7 @@ from cluster.commands import board, chaos, simulate
 from cluster.commands.lazy import DESTRUCTIVE
 from cluster.local_ring.agent import free_port
 from cluster.simulator import report, themes
-from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
+from tests.unit.loaded_modules import OF_FILES, SLOW, commands_of, loaded_by
 
 # Each with a subcommand that needs an agent.
 CALLS = [
@@ -156,7 +156,7 @@ def test_a_bad_input_of_the_demo_is_an_error(tmp_path: Path) -> None:
 def test_every_command_has_a_help_that_fits_and_an_example_that_is_right(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    helps = {path: invoke(*path.split()[1:], "--help").output for path in answering(main)}
+    helps = {path: invoke(*path.split()[1:], "--help").output for path, _ in commands_of(main)}
     called: list[str] = []
     monkeypatch.setattr(click.Command, "invoke", lambda _, ctx: called.append(ctx.command_path))
     monkeypatch.chdir(tmp_path)
@@ -182,7 +182,7 @@ def test_what_commands_offer_is_what_there_is() -> None:
 
 def test_help_and_completion_load_neither_the_agent_nor_its_libraries() -> None:
     """So each takes a tenth of a second: aiohttp alone would take longer."""
-    commands = [path.split()[1:] for path in answering(main)]
+    commands = [path.split()[1:] for path, _ in commands_of(main)]
     assert loaded_by(*([*command, "--help"] for command in commands)) & SLOW == set()
 
 
@@ -245,7 +245,7 @@ def test_a_token_that_would_be_of_no_use_is_refused(arguments: list[str], says: 
 @pytest.mark.slow
 def test_the_simulator_repeats_a_seed(store: str) -> None:
     options = ("--seed", "3", "--steps", "40", "--store", store, "--json")
-    results = [invoke("simulate", *options) for _ in range(2)]
+    results = [CliRunner().invoke(simulate.simulate, options) for _ in range(2)]
     assert [result.exit_code for result in results] == [0, 0]
     assert results[0].stdout == results[1].stdout
     document = json.loads(results[0].stdout)
@@ -310,7 +310,7 @@ def test_help_lists_everyday_commands_first_and_rare_ones_last():
     ]
     first, *_, last = filter(None, sections)
     assert {"try", "status", "board", "add", "top", "rank"} <= set(first)
-    assert set(last) == {"simulate", "chaos", "bench", "demo", "rebuild"}
+    assert set(last) == {"demo", "rebuild"}
 
 
 def test_help_points_from_each_command_to_its_lookalike():

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from cluster.cli import main
 from tests.integration.fixtures.regions_rig import at, path, three_regions
-from tests.unit.loaded_modules import OF_FILES, SLOW, answering, loaded_by
+from tests.unit.loaded_modules import OF_FILES, SLOW, commands_of, loaded_by
 from tests.waiting import eventually
 
 LONG_RUNNING = {
@@ -15,9 +15,7 @@ LONG_RUNNING = {
     "board export",
     "board import",
     "counters import",
-    "chaos",
     "demo",
-    "simulate",
     "try",
 }
 LONG_RUNNING |= {"profile export", "profile import", "reader", "backups verify", "board rewind"}
@@ -139,5 +137,5 @@ async def test_every_command_that_answers_loads_no_slow_module(tmp_path: Path) -
 
         others = *alone, overruled, *rejected
         lines = [" ".join([*each, ""]) for each in (*others, *by_api, *of_files)]
-        names = {path.removeprefix("tallyring ") for path in answering(main)}
+        names = {path.removeprefix("tallyring ") for path, _ in commands_of(main)}
         assert {n for n in names if not any(f"{n} " in line for line in lines)} == LONG_RUNNING

@@ -143,6 +143,5 @@ async def test_local_agent_page_installs_the_server_and_the_client(tmp_path):
     await shell(".venv/bin/python -c 'from tallyring import Client'", checkout)
 
 
-async def test_wheel_runs_size_and_explains_that_bench_needs_a_checkout(tallyring, tmp_path):
+async def test_wheel_runs_size(tallyring, tmp_path):
     await shell(f"'{tallyring}' size --players 1M", tmp_path)
-    assert "source checkout" in await shell(f"! '{tallyring}' bench", tmp_path)
