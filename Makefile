@@ -119,10 +119,10 @@ durations: $(RUN)
 	@$(BIN)/python -m tests.durations '$(FROM)'
 
 simulate: $(STAMP)
-	@$(BIN)/python -m cluster.commands.simulate $(ARGS)
+	@$(BIN)/python -m tests.simulator $(ARGS)
 
 chaos: $(STAMP)
-	@$(BIN)/python -m cluster.commands.chaos $(ARGS)
+	@$(BIN)/python -m tests.chaos $(ARGS)
 
 bench: $(STAMP)
 	@$(BIN)/python -m bench $(ARGS)
@@ -132,7 +132,7 @@ IN_PROCESS = $(addprefix tests/integration/,api gossip ranks store workers)
 RANDOM_DELAYS = --delay-seed=$$($(BIN)/python -c 'import random; print(random.randrange(10**6))')
 
 soak: $(STAMP)
-	$(BIN)/python -m cluster.commands.simulate --soak $(MINUTES) $(ARGS)
+	$(BIN)/python -m tests.simulator --soak $(MINUTES) $(ARGS)
 	$(BIN)/python -m tests.property.product.run --minutes $(MINUTES)
 	$(PYTEST) -m hypothesis --hypothesis-profile=random tests/property tests/unit
 	$(PYTEST) -m virtual_time $(RANDOM_DELAYS)

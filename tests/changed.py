@@ -45,7 +45,6 @@ COVERED_BY = {
     "cluster/commands/status.py": "commands docs",
     "cluster/local_ring": "commands ring",
     "cluster/machine": "machines",
-    "cluster/simulator": "property",
     "cluster/tables": "commands compatibility",
     "cluster/testing": "clients",
     "deploy": "docs kubernetes machines",
@@ -66,6 +65,8 @@ COVERED_BY = {
     "pyproject.toml": "clients docs",
     "pytest_tallyring.py": "clients",
     "README.md": "docs",
+    "tests/chaos": "commands",
+    "tests/simulator": "property",
 }
 
 

@@ -17,7 +17,7 @@ served. It neither holds nor releases a window. All of these states follow from 
 
 Only shard 0 certifies. Whole windows are read on a thread or in a worker process, by their size.
 The certifier does all I/O through a `Host`: loop.py in an agent, and
-cluster/simulator/certifying.py in the simulator, which also runs the reviews unchanged.
+tests/simulator/certifying.py in the simulator, which also runs the reviews unchanged.
 
 Start with steps.py, which decides a window's next action, then read certifier.py.
 """

@@ -1,4 +1,4 @@
-"""Following changes and deadlines decides what a full scan would (cluster/simulator/full_scan.py).
+"""Following changes and deadlines decides what a full scan would (tests/simulator/full_scan.py).
 
 The simulator makes that comparison too, but its few boards change so often that they hide a missed
 wake-up. Here most boards are quiet, and the collector runs after every event.
@@ -21,13 +21,13 @@ from agent.replica.moderation import Erase
 from agent.retention import due
 from agent.retention.changed_boards import ChangedBoards
 from agent.retention.expiry import Expiry
-from cluster.simulator import keeping
-from cluster.simulator.certifying import Surroundings
-from cluster.simulator.disk import Disk
-from cluster.simulator.events import ShardStep
-from cluster.simulator.script import settings_of
-from cluster.simulator.shard_events import MINUTE_MS, Layout
-from cluster.simulator.shards.ring import ShardedRing
+from tests.simulator import keeping
+from tests.simulator.certifying import Surroundings
+from tests.simulator.disk import Disk
+from tests.simulator.events import ShardStep
+from tests.simulator.script import settings_of
+from tests.simulator.shard_events import MINUTE_MS, Layout
+from tests.simulator.shards.ring import ShardedRing
 
 EVENTS = 400  # per shard
 HOUR = WindowSpec("hour", grace="5m", keep="140m")

@@ -28,7 +28,7 @@ from agent.store.committer import Committer
 from agent.store.identity import Identity
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
-from cluster.simulator.memory_store import MemorySnapshot, MemoryStore
+from tests.simulator.memory_store import MemorySnapshot, MemoryStore
 
 START_MS = 1_800_000_000_000
 LIMIT = 20

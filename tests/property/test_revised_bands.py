@@ -14,8 +14,8 @@ from agent.boards.finals.rows import ListHeader
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.drafting import Draft, drafted
 from agent.store.lists.list_file import unpaced
-from cluster.expected_rewards import expected_band
-from cluster.simulator import lists
+from tests.oracles.rewards import expected_band
+from tests.simulator import lists
 
 
 def random_bands(rng):

@@ -11,7 +11,7 @@ from agent.boards.windows.spec import WindowSpec, check, series_of
 from agent.entry import Entry
 from agent.replica.moderation import Retract
 from agent.store.total_fold import add_up
-from cluster.simulator import plain
+from tests.simulator import plain
 from tests.unit.core_agents import NOW_MS, TODAY, check_equal, meet, three
 from tests.unit.test_score_formats import defined
 

@@ -21,13 +21,13 @@ from click.testing import CliRunner
 
 from agent.crdt.cell import Row
 from agent.replica.join import Join
-from cluster.commands.simulate import simulate as command
-from cluster.simulator import events as ev
-from cluster.simulator import simulate
-from cluster.simulator.report import play, shortest
-from cluster.simulator.script import script_of, settings_of
-from cluster.simulator.soak import soak
-from cluster.simulator.themes import THEMES
+from tests.simulator import events as ev
+from tests.simulator import simulate
+from tests.simulator.__main__ import simulate as command
+from tests.simulator.report import play, shortest
+from tests.simulator.script import script_of, settings_of
+from tests.simulator.soak import soak
+from tests.simulator.themes import THEMES
 
 pytestmark = pytest.mark.slow
 
@@ -180,7 +180,7 @@ def test_backup_with_reused_sequence_numbers_is_not_restored() -> None:
 
 def test_a_seed_repeats_exactly_in_another_process() -> None:
     program = (
-        "from cluster.simulator import simulate;"
+        "from tests.simulator import simulate;"
         "[print(simulate(seed, steps=80, trace=True)) for seed in (2, 3, 5)]"
     )
     outputs = {

@@ -12,11 +12,11 @@ from agent.crdt.slot import COUNTER_KINDS
 from agent.replica import exchange
 from agent.replica.exchange import ChunkLimits, PeerView
 from agent.replica.implied import SentRecords
-from cluster.simulator import events as ev
-from cluster.simulator.agent import SimulatedAgent
-from cluster.simulator.ending import Ending
-from cluster.simulator.script import script_of, settings_of
-from cluster.simulator.world import World
+from tests.simulator import events as ev
+from tests.simulator.agent import SimulatedAgent
+from tests.simulator.ending import Ending
+from tests.simulator.script import script_of, settings_of
+from tests.simulator.world import World
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.finals import certifier, deadline, steps
-from cluster.simulator import simulate
+from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
 

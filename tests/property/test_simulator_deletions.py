@@ -14,12 +14,12 @@ from agent.finals.kept_windows import KeptWindows
 from agent.replica.state import State
 from agent.retention import due, list_expiry
 from agent.retention.heard_time import HeardTime
-from cluster.simulator import simulate
-from cluster.simulator.events import START_MS, ShardStep
-from cluster.simulator.report import play
-from cluster.simulator.script import settings_of
-from cluster.simulator.shard_events import MINUTE_MS, REGIONS, layout_of
-from cluster.simulator.shards import leagues
+from tests.simulator import simulate
+from tests.simulator.events import START_MS, ShardStep
+from tests.simulator.report import play
+from tests.simulator.script import settings_of
+from tests.simulator.shard_events import MINUTE_MS, REGIONS, layout_of
+from tests.simulator.shards import leagues
 
 pytestmark = pytest.mark.slow
 

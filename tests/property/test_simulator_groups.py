@@ -6,9 +6,9 @@ from unittest import mock
 import pytest
 
 from agent.crdt import group
-from cluster.chaos.groups import Move, Moves
-from cluster.chaos.ledger import Outcome
-from cluster.simulator import simulate
+from tests.chaos.groups import Move, Moves
+from tests.chaos.ledger import Outcome
+from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
 

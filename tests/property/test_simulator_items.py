@@ -6,7 +6,7 @@ import pytest
 
 from agent.boards import erasures
 from agent.crdt.space import BANS_SPACE, holds_items
-from cluster.simulator import simulate
+from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
 

@@ -6,8 +6,8 @@ import pytest
 
 from agent.finals import parts, steps
 from agent.leagues.keeper import Keeper
-from cluster.simulator import simulate
-from cluster.simulator.shards import leagues
+from tests.simulator import simulate
+from tests.simulator.shards import leagues
 
 pytestmark = pytest.mark.slow
 

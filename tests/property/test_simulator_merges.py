@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from agent.boards.rules import merge
-from cluster.simulator import simulate
+from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ from agent.boards.finals.protocol import certifiable
 from agent.crdt import past_sums
 from agent.finals import steps
 from agent.region import past_windows
-from cluster.simulator import simulate
+from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
 

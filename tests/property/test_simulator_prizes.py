@@ -8,10 +8,10 @@ import pytest
 from agent.boards import bans
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
-from cluster.simulator import certifying, simulate
-from cluster.simulator import events as ev
-from cluster.simulator.report import play
-from cluster.simulator.script import settings_of
+from tests.simulator import certifying, simulate
+from tests.simulator import events as ev
+from tests.simulator.report import play
+from tests.simulator.script import settings_of
 
 pytestmark = pytest.mark.slow
 

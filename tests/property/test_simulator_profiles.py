@@ -6,8 +6,8 @@ from unittest import mock
 import pytest
 
 from agent.crdt import profile
-from cluster.simulator.profile_events import THEME
 from tests.property.test_simulator_workloads import assert_detected, reports_of
+from tests.simulator.profile_events import THEME
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from agent.replica.received import Merge
 from agent.replica.ring_changes import Announce
 from agent.store.committer import Committer
 from agent.store.identity import Identity
-from cluster.simulator.memory_store import MemoryStore
+from tests.simulator.memory_store import MemoryStore
 
 pytestmark = pytest.mark.slow
 

@@ -19,10 +19,10 @@ from agent.finals import feed_cursor, standings
 from agent.finals.changes import FinalChanges
 from agent.store.lists.feed import feed_id
 from agent.store.lists.index import Index
-from cluster.simulator import events as ev
-from cluster.simulator import payouts, simulate
-from cluster.simulator.report import play
-from cluster.simulator.script import settings_of
+from tests.simulator import events as ev
+from tests.simulator import payouts, simulate
+from tests.simulator.report import play
+from tests.simulator.script import settings_of
 
 pytestmark = pytest.mark.slow
 

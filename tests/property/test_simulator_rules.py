@@ -17,12 +17,12 @@ import pytest
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
 from agent.replica.exchange import ChunkLimits
-from cluster.simulator import events as ev
-from cluster.simulator import simulate
-from cluster.simulator.events import Figure
-from cluster.simulator.report import Report, play
-from cluster.simulator.rules import RULES
-from cluster.simulator.script import settings_of
+from tests.simulator import events as ev
+from tests.simulator import simulate
+from tests.simulator.events import Figure
+from tests.simulator.report import Report, play
+from tests.simulator.rules import RULES
+from tests.simulator.script import settings_of
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ import pytest
 from agent.boards import definition_changes
 from agent.boards.rules.add_range import AddLimits
 from agent.boards.windows.repeating import RepeatingSeason
-from cluster.simulator import simulate
+from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
 

@@ -17,12 +17,12 @@ from agent.replica import bridge
 from agent.replica.received import Merge
 from agent.retention.cutoff import Cutoff
 from agent.store import split
-from cluster.simulator import certifying, simulate
-from cluster.simulator.events import START_MS, ShardStep
-from cluster.simulator.report import play
-from cluster.simulator.script import settings_of
-from cluster.simulator.shard_events import MINUTE_MS, REGIONS, layout_of
-from cluster.simulator.shards.ring import ShardedRing
+from tests.simulator import certifying, simulate
+from tests.simulator.events import START_MS, ShardStep
+from tests.simulator.report import play
+from tests.simulator.script import settings_of
+from tests.simulator.shard_events import MINUTE_MS, REGIONS, layout_of
+from tests.simulator.shards.ring import ShardedRing
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from agent.store.journal import Changes, Segment
-from cluster.simulator import simulate, sqlite_disk
+from tests.simulator import simulate, sqlite_disk
 
 pytestmark = pytest.mark.slow
 

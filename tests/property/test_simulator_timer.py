@@ -10,9 +10,9 @@ import pytest
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
 from agent.finals import deadline
-from cluster.simulator import events as ev
-from cluster.simulator.report import play
-from cluster.simulator.script import settings_of
+from tests.simulator import events as ev
+from tests.simulator.report import play
+from tests.simulator.script import settings_of
 
 pytestmark = pytest.mark.slow
 PLACES, SEEDS, ROUND_MS = range(3), range(12), 100

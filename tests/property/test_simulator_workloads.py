@@ -11,7 +11,7 @@ from agent.boards.rules.best_latest import Register
 from agent.boards.score_format import ScoreFormat
 from agent.crdt import compensation
 from agent.replica import corrections
-from cluster.simulator import simulate
+from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from agent.replica.operation import Written
 from agent.replica.received import Merge
 from agent.store.committer import Committer
 from agent.store.identity import Identity
-from cluster.simulator.memory_store import MemoryStore
+from tests.simulator.memory_store import MemoryStore
 
 NAMES = "eu", "us", "ap"
 MEMBERS = "ann", "bob"

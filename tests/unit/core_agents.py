@@ -35,7 +35,7 @@ from agent.replica.ring_changes import Announce
 from agent.replica.state import Outcome, State
 from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
-from cluster.simulator.memory_store import MemoryStore
+from tests.simulator.memory_store import MemoryStore
 
 NOW_MS = 1_796_043_600_000
 """2026-11-30T13:00:00Z, a Monday."""

@@ -27,7 +27,7 @@ from agent.replica.received import Import, Merge
 from agent.replica.ring_changes import Announce, ChangeAgent, Fence
 from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
-from cluster.simulator.memory_store import MemoryStore
+from tests.simulator.memory_store import MemoryStore
 
 NOW_MS = 1_800_000_000_000
 INC, OTHER = 5, 6

@@ -8,7 +8,7 @@ from tallyring.redis.bands import band_of as reader_band
 
 from agent.boards.bands import Band, band_of, band_warnings, checked_bands
 from agent.errors import Refused
-from cluster.expected_rewards import expected_band
+from tests.oracles.rewards import expected_band
 
 
 def parsed(*documents):

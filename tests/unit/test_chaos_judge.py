@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
-from cluster.chaos.boards import BESTS, COUNTERS, LATEST
-from cluster.chaos.clients import outcome_of
-from cluster.chaos.disks import only_on
-from cluster.chaos.judge import Judgement, judge, reachable
-from cluster.chaos.ledger import WRITES_MAX, Key, Ledger, Loss, Outcome
-from cluster.chaos.plan import LASTS_S, PARTS, REST_S, Fault, draw
+from tests.chaos.boards import BESTS, COUNTERS, LATEST
+from tests.chaos.clients import outcome_of
+from tests.chaos.disks import only_on
+from tests.chaos.judge import Judgement, judge, reachable
+from tests.chaos.ledger import WRITES_MAX, Key, Ledger, Loss, Outcome
+from tests.chaos.plan import LASTS_S, PARTS, REST_S, Fault, draw
 
 OK, REFUSED, DOUBT = Outcome.OK, Outcome.REFUSED, Outcome.INDEFINITE
 ENDED, RUNNING = 11, 12

@@ -13,10 +13,10 @@ from agent.boards.finals.protocol import (
 )
 from agent.crdt.slot import Kind
 from agent.crdt.space import Space, encode_space
-from cluster.chaos import disks
-from cluster.chaos.disks import FINAL_ROWS, boards_losing_lists
-from cluster.chaos.leagues import BOARD, Season, Served
-from cluster.expected_leagues import Seated
+from tests.chaos import disks
+from tests.chaos.disks import FINAL_ROWS, boards_losing_lists
+from tests.chaos.leagues import BOARD, Season, Served
+from tests.oracles.leagues import Seated
 
 FIRST = [(Seated("ann", "bronze/1-1", 5), "up"), (Seated("bob", "bronze/1-1", 3), None)]
 SECOND = [(Seated("ann", "silver/1-1", 1), None)]

@@ -2,13 +2,13 @@
 
 import pytest
 
-from cluster.chaos.boards import BEST_OF, CORRECTED
-from cluster.chaos.finals_judge import Contest, Played, Served, unsettled_final, wrong_finals
-from cluster.chaos.histories import Action, History, Operation, possible_scores
-from cluster.chaos.ledger import Loss, Outcome
-from cluster.chaos.rewards_judge import wrong_feed
 from cluster.expected import BoardSpec
 from cluster.expected_windows import ALL
+from tests.chaos.boards import BEST_OF, CORRECTED
+from tests.chaos.finals_judge import Contest, Played, Served, unsettled_final, wrong_finals
+from tests.chaos.histories import Action, History, Operation, possible_scores
+from tests.chaos.ledger import Loss, Outcome
+from tests.chaos.rewards_judge import wrong_feed
 
 ROWS = ((1, "ann", 5), (2, "bob", 3))
 WHOLE = Served(0, 0, "aa", 2, ROWS)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cluster.chaos.ledger import Loss
-from cluster.chaos.rebuilds import LARGE, Read
+from tests.chaos.ledger import Loss
+from tests.chaos.rebuilds import LARGE, Read
 
 ROWS = [{"rank": rank, "member": f"fixed-{rank}", "score": 10 - rank} for rank in (1, 2, 3)]
 WINDOW = {"total": 9, "as_of": {"eu": "2026-01-01T00:00:00.000Z"}}

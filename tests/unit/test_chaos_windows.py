@@ -1,6 +1,6 @@
 """The chaos checker does not mistake a later window's cell for a loss."""
 
-from cluster.chaos.disks import majors_of
+from tests.chaos.disks import majors_of
 from tests.unit.core_agents import DAILY, TODAY, three
 
 

@@ -15,12 +15,14 @@ from click.testing import CliRunner, Result
 
 from agent.boards.definition import Order, Rule, Ties
 from agent.service.tokens import Scope, read_tokens
-from cluster.chaos import run
 from cluster.cli import SUGGESTIONS, main
-from cluster.commands import board, chaos, simulate
+from cluster.commands import board
 from cluster.commands.lazy import DESTRUCTIVE
 from cluster.local_ring.agent import free_port
-from cluster.simulator import report, themes
+from tests.chaos import __main__ as chaos
+from tests.chaos import run
+from tests.simulator import __main__ as simulate
+from tests.simulator import report, themes
 from tests.unit.loaded_modules import OF_FILES, SLOW, commands_of, loaded_by
 
 # Each with a subcommand that needs an agent.

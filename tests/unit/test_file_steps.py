@@ -5,7 +5,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
-from cluster.simulator.file_steps import before_each_step
+from tests.simulator.file_steps import before_each_step
 
 
 def test_background_steps_do_not_overlap_those_of_the_caller(tmp_path):

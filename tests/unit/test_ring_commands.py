@@ -31,7 +31,7 @@ from agent.store.identity import LastProcess
 from agent.store.token import Token
 from cluster.commands.api import _problem
 from cluster.commands.ring import ring
-from cluster.commands.simulate import simulate
+from tests.simulator.__main__ import simulate
 
 OLD = b"the secret of old, long enough"
 NEW = b"the new secret, long enough too"

@@ -8,14 +8,14 @@ import aiohttp
 import pytest
 from redis.asyncio import Redis
 
-from cluster.chaos import run as chaos_run
-from cluster.chaos.backups import new_store
-from cluster.chaos.faults import available
-from cluster.chaos.ledger import Ledger
-from cluster.chaos.plan import Fault
-from cluster.chaos.rebuilds import LARGE, FixedBoards
-from cluster.chaos.run import Options, document, run
 from cluster.local_ring.ring import LocalRing, RingError
+from tests.chaos import run as chaos_run
+from tests.chaos.backups import new_store
+from tests.chaos.faults import available
+from tests.chaos.ledger import Ledger
+from tests.chaos.plan import Fault
+from tests.chaos.rebuilds import LARGE, FixedBoards
+from tests.chaos.run import Options, document, run
 from tests.integration.fixtures.local_ring_rig import send
 
 SEED, SECONDS = 28, 20.0
@@ -65,7 +65,7 @@ async def test_continuous_backups_restore_all_data_after_crashes(tmp_path, monke
         await ring.start("eu")
         async with aiohttp.ClientSession() as session:
             await send(session, ring["eu"], "POST", "/v1/counters/late", {"by": 1})
-        monkeypatch.setattr("cluster.chaos.backups.CATCH_UP_S", 0)
+        monkeypatch.setattr("tests.chaos.backups.CATCH_UP_S", 0)
         outdated.extend(await judge_backups(ring, layout, store, other / "restored"))
         return problems
 

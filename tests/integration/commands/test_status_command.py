@@ -12,10 +12,10 @@ import pytest
 from agent.ranks.client import RankClient
 from agent.ranks.embedded import EmbeddedValkey
 from agent.store.lock import DATABASE
-from cluster.chaos import disks
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import alarms_at, following_advice
+from tests.chaos import disks
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import SUM, add, define, show
 from tests.integration.fixtures.projection_rig import valkey

@@ -12,11 +12,11 @@ import pytest
 import pytest_asyncio
 
 from cluster.commands.final_export import verify
-from cluster.expected_rewards import expected_rewards
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at
 from tests.integration.fixtures.sharded_finals_rig import POLL_S, running_finals
+from tests.oracles.rewards import expected_rewards
 from tests.unit.documents import fences, page
 from tests.waiting import eventually
 

@@ -7,7 +7,7 @@ from redis.exceptions import ConnectionError as RedisConnectionError
 
 from agent.host import event_loop
 from agent.ranks.client import RankClient
-from cluster.chaos.ranks import RankServer
+from tests.chaos.ranks import RankServer
 
 
 def test_commands_recover_from_a_reset_connection(tmp_path):

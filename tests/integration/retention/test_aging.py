@@ -19,10 +19,10 @@ from agent.service.boards.deletion import delete_board
 from agent.service.erasures import erase_member
 from agent.service.finals.feed import list_finals
 from agent.service.finals.standings import show_final
-from cluster.expected_leagues import ExpectedLeague, Seated
 from tests.integration.fixtures.chain_rig import Site
 from tests.integration.fixtures.deletion_rig import LEAGUE, two_regions
 from tests.integration.fixtures.ring_rig import DAY
+from tests.oracles.leagues import ExpectedLeague, Seated
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.virtual_time

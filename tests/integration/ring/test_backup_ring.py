@@ -10,10 +10,10 @@ import aiohttp
 from redis import Redis
 
 from agent.store.lock import DATABASE
-from cluster.chaos import disks
 from cluster.commands.terminal import typed
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
+from tests.chaos import disks
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,

@@ -15,9 +15,9 @@ import pytest
 
 from agent.gossip.snapshots import _read_at
 from agent.startup.bootstrap import NOTE, PART
-from cluster.chaos import disks
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
+from tests.chaos import disks
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, answer, define, send, show
 from tests.waiting import eventually
 

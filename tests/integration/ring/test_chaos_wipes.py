@@ -2,11 +2,11 @@
 
 import asyncio
 
-from cluster.chaos import disks, faults
-from cluster.chaos.layout import Layout
-from cluster.chaos.ledger import Ledger
-from cluster.chaos.plan import Fault, Step
 from cluster.local_ring.ring import LocalRing
+from tests.chaos import disks, faults
+from tests.chaos.layout import Layout
+from tests.chaos.ledger import Ledger
+from tests.chaos.plan import Fault, Step
 from tests.waiting import eventually
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import aiohttp
 
-from cluster.chaos import disks
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import following_advice
+from tests.chaos import disks
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,

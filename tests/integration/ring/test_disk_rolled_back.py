@@ -11,9 +11,9 @@ import pytest
 
 from agent.store.async_store import FLUSH_QUIET_S
 from agent.store.lock import DATABASE
-from cluster.chaos import disks
 from cluster.local_ring.agent import LocalAgent, free_port
 from cluster.local_ring.ring import LocalRing
+from tests.chaos import disks
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,

@@ -14,11 +14,11 @@ import pytest
 
 from agent.crdt.space import RING_SPACE
 from agent.store.lock import DATABASE
-from cluster.chaos import disks
-from cluster.chaos.plan import DAY_MS
 from cluster.expected import BoardSpec, Entry, Expectation
 from cluster.local_ring.ring import LocalRing, RingError
 from tests.alarms import alarms_at, following_advice
+from tests.chaos import disks
+from tests.chaos.plan import DAY_MS
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.file_damage import edit
 from tests.integration.fixtures.local_ring_rig import (

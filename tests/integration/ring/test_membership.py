@@ -11,10 +11,10 @@ import aiohttp
 from redis import Redis
 
 from agent.gossip.ring_secret import name_of_secret, read_secrets
-from cluster.chaos import disks
 from cluster.local_ring.agent import AgentProcess, LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import following_advice
+from tests.chaos import disks
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import (
     SETTINGS,

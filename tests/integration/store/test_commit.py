@@ -27,7 +27,7 @@ from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
 from agent.store.sqlite import SqliteStore
-from cluster.simulator.memory_store import MemoryStore
+from tests.simulator.memory_store import MemoryStore
 
 NOW_MS = 1_800_000_000_000
 IDENTITY = Identity("ring", "eu", "eu", 5, 50)

@@ -26,8 +26,8 @@ from agent.replica.state import State
 from agent.store.schema import open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
-from cluster.simulator.file_steps import Files, before_each_step, files_in
 from tests.integration.fixtures.store_rig import IDENTITY, NOW_MS, OTHER, SqliteBench, cell, log_of
+from tests.simulator.file_steps import Files, before_each_step, files_in
 
 pytestmark = pytest.mark.slow
 

@@ -38,8 +38,8 @@ from agent.store.journal import UNUSED, opened
 from agent.store.schema import BUSY_MS, open_flusher, open_reader
 from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
-from cluster.simulator.file_steps import files_in
 from tests.integration.fixtures.store_rig import IDENTITY, NOW_MS, SqliteBench, cell, log_of
+from tests.simulator.file_steps import files_in
 from tests.waiting import eventually
 
 

@@ -27,9 +27,9 @@ from agent.store.identity import Identity
 from agent.store.schema import open_reader, open_writer
 from agent.store.split import keep_shard
 from agent.store.sqlite import SqliteStore
-from cluster.simulator.file_steps import before_each_step, files_in
 from tests.integration.fixtures.file_damage import bytes_of, cells, edit
 from tests.integration.fixtures.store_rig import IDENTITY, OTHER, SPACE, log_of
+from tests.simulator.file_steps import before_each_step, files_in
 
 RELEASES = Path(__file__).parents[2] / "compatibility" / "releases"
 SPACES = [SPACE, SPACE + b"2"]

@@ -33,7 +33,7 @@ with Ring(["eu"]):
     pass
 """,
     "simulator": """
-from cluster.simulator import soak
+from tests.simulator import soak
 
 soak.SEEDS_A_TASK = 1
 soak._block = "{}".format  # starts the workers without simulating
