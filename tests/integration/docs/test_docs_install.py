@@ -16,6 +16,7 @@ import tomllib
 from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from zipfile import ZipFile
 
 import aiohttp
 import pytest
@@ -86,7 +87,18 @@ async def tallyring(tmp_path_factory):
     """The program, installed from a wheel whose sources have been deleted."""
     build, installation = scripts(PAGE, "From a wheel")
     checkout, machine = copy_sources(tmp_path_factory.mktemp("src")), tmp_path_factory.mktemp("opt")
+    for name in ("bench", "tests/chaos", "tests/simulator"):  # which the wheel must omit
+        shutil.copytree(ROOT / name, checkout / name)
     await shell(build, checkout, **PIP)
+    (wheel,) = checkout.glob("dist/tallyring-*.whl")
+    with ZipFile(wheel) as archive:
+        top_level = {name.partition("/")[0] for name in archive.namelist()}
+    assert top_level == {
+        "agent",
+        "cluster",
+        "pytest_tallyring.py",
+        f"tallyring-{VERSION}.dist-info",
+    }
     shutil.move(checkout / "dist", machine)
     shutil.rmtree(checkout)
     return await install(installation, machine)
@@ -145,3 +157,28 @@ async def test_local_agent_page_installs_the_server_and_the_client(tmp_path):
 
 async def test_wheel_runs_size(tallyring, tmp_path):
     await shell(f"'{tallyring}' size --players 1M", tmp_path)
+
+
+async def test_wheel_runs_the_demo(tallyring: Path, tmp_path: Path) -> None:
+    await shell(f"'{tallyring}' demo --rows 300", tmp_path)
+
+
+@pytest.fixture
+def game_environment(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A virtual environment with the wheels of the server and the client."""
+    client = tmp_path_factory.mktemp("client") / "source"
+    ignored = shutil.ignore_patterns("__pycache__", "build", "typescript", "*.egg-info")
+    shutil.copytree(ROOT / "client", client, ignore=ignored)
+    return wheel_environment(tmp_path_factory, client)
+
+
+async def test_wheel_provides_the_pytest_fixture(game_environment: Path, tmp_path: Path) -> None:
+    (tmp_path / "test_game.py").write_text(
+        """
+def test_score(tallyring_ring):
+    game = tallyring_ring.client()
+    game.create("wins", rule="sum")
+    assert game.add("wins", "ann", 3).score == {"all": 3}
+"""
+    )
+    assert "1 passed" in await shell(f"'{game_environment}/bin/python' -m pytest", tmp_path)
