@@ -11,4 +11,5 @@ operators corrections, imports, discounts and retractions; `histories` is their 
 contests  short seasons and readers of their final standings; `finals_judge` is their oracle
 judge     which values are possible, and which are lost, counted twice or invented
 run       one run from start to report
+console   shows the progress and prints the report for `make chaos`, whose options are in `__main__`
 """

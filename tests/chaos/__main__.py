@@ -7,7 +7,8 @@ from typing import Any
 
 import click
 
-REGIONS_MAX = 8
+from tests.chaos.console import run_chaos
+from tests.chaos.run import NAMES
 
 
 @click.command(epilog='Example: make chaos ARGS="--seconds 30 --seed 7"')
@@ -23,7 +24,7 @@ REGIONS_MAX = 8
     "--regions",
     default=3,
     show_default=True,
-    type=click.IntRange(2, REGIONS_MAX),
+    type=click.IntRange(2, len(NAMES)),
     help="Number of regions.",
 )
 @click.option(
@@ -61,8 +62,6 @@ def chaos(shards: str, machines: str, **options: Any) -> None:
     were served were right, and every agent recovered. With three or more regions, a majority must
     also certify a window by deadline.
     """
-    from tests.chaos.console import run_chaos
-
     run_chaos(shards=int(shards), machines=int(machines), **options)
 
 

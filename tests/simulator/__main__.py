@@ -4,42 +4,25 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+import structlog
 
 from cluster.commands.terminal import Table, plural, say, show_table
-
-if TYPE_CHECKING:
-    from tests.simulator.report import Report
-    from tests.simulator.soak import Soak
-
-# As in tests/simulator, which takes long to import.
-STEPS = 150
-THEMES = (
-    "boards",
-    "corrections",
-    "deadlines",
-    "disks",
-    "finals",
-    "formats",
-    "identity",
-    "keyed",
-    "means",
-    "members",
-    "network",
-    "reuse",
-    "shards",
-    "windows",
-)
+from cluster.processes import log_warnings_only
+from tests.simulator.report import STEPS, Report
+from tests.simulator.report import simulate as run_simulation
+from tests.simulator.rules import RULES
+from tests.simulator.soak import Soak
+from tests.simulator.soak import soak as run_soak
+from tests.simulator.themes import THEMES
 
 
 def _letters(ctx: click.Context, param: click.Parameter, value: str) -> frozenset[str]:
     """Parse letters of rules; an unknown one is a usage error."""
     if not value:
         return frozenset()
-    from tests.simulator.rules import RULES
-
     letters = frozenset(value.upper().replace(",", ""))
     unknown = sorted(letters - RULES.keys())
     if unknown:
@@ -61,9 +44,9 @@ def _letters(ctx: click.Context, param: click.Parameter, value: str) -> frozense
 )
 @click.option(
     "--theme",
-    type=click.Choice(THEMES),
+    type=click.Choice(sorted(THEMES)),
     metavar="THEME",
-    help=f"Scenario to emphasize: {', '.join(THEMES)}. Default: derived from the seed.",
+    help=f"Scenario to emphasize: {', '.join(sorted(THEMES))}. Default: derived from the seed.",
 )
 @click.option(
     "--omit",
@@ -93,11 +76,6 @@ def simulate(seed: int | None, runs: int, soak: float | None, *, as_json: bool, 
 
     Runs are deterministic for a given seed. Exits with 0 only if every run passes.
     """
-    import structlog
-
-    from cluster.processes import log_warnings_only
-    from tests.simulator import simulate as run_simulation
-
     log_warnings_only()
     click.get_current_context().call_on_close(structlog.reset_defaults)
     if how["omit"] and how["store"] == "sqlite":
@@ -131,7 +109,6 @@ def simulate(seed: int | None, runs: int, soak: float | None, *, as_json: bool, 
 
 def _soak(minutes: float, first: int, options: dict[str, Any], *, as_json: bool) -> None:
     """Run seeds until the time is up, and exit."""
-    from tests.simulator.soak import soak as run_soak
 
     def tell(total: Soak, failed: list[Report]) -> None:
         if as_json:

@@ -19,10 +19,7 @@ from cluster.cli import SUGGESTIONS, main
 from cluster.commands import board
 from cluster.commands.lazy import DESTRUCTIVE
 from cluster.local_ring.agent import free_port
-from tests.chaos import __main__ as chaos
-from tests.chaos import run
 from tests.simulator import __main__ as simulate
-from tests.simulator import report, themes
 from tests.unit.loaded_modules import OF_FILES, SLOW, commands_of, loaded_by
 
 # Each with a subcommand that needs an agent.
@@ -178,8 +175,6 @@ def test_what_commands_offer_is_what_there_is() -> None:
     """They name it themselves, so that a help text does not load the agent."""
     for names, kind in ((board.RULES, Rule), (board.ORDERS, Order), (board.TIES, Ties)):
         assert set(names) == set(get_args(kind))
-    assert (simulate.STEPS, set(simulate.THEMES)) == (report.STEPS, set(themes.THEMES))
-    assert len(run.NAMES) == chaos.REGIONS_MAX
 
 
 def test_help_and_completion_load_neither_the_agent_nor_its_libraries() -> None:
