@@ -10,7 +10,7 @@ import asyncio
 import random
 import signal
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +23,8 @@ from cluster.sample_league import TROPHY_BOARD, overtake, start_league, until_co
 from cluster.sample_profiles import add_profiles
 from cluster.sample_puzzles import PUZZLES, add_puzzles, like
 
-PORTS = {"eu": 7401, "us": 7402}  # of the regions' agents, where they are free
+REGIONS = ("eu", "us")
+FIRST_PORT = 7401
 BOARDS = (TROPHY_BOARD,)
 PLAYERS = (
     *("ada", "ben", "chloe", "dan", "emma", "finn", "gina", "hugo", "ines", "jack", "kira", "leo"),
@@ -42,13 +43,22 @@ SETTINGS: dict[str, dict[str, Any]] = {
 ENDS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
+def ports_from(first_port: int) -> dict[str, int]:
+    """Assign consecutive ports to the regions."""
+    return {name: port for port, name in enumerate(REGIONS, first_port)}
+
+
 async def run(
-    folder: Path | None, show: Callable[[LocalRing, str], None], tell: Callable[[str], None]
+    folder: Path | None,
+    ports: Mapping[str, int],
+    show: Callable[[LocalRing, str], None],
+    tell: Callable[[str], None],
 ) -> None:
     """Run both regions and the game until Ctrl-C, SIGTERM, or the end of the terminal.
 
     Args:
         folder: where files are kept; None: they are temporary.
+        ports: by region, its port. If that is in use, the region gets a random one.
         show: is called once both regions serve the sample data, with the ID of a finished window.
         tell: is given a sentence when a region dies, and when it is back.
 
@@ -60,7 +70,7 @@ async def run(
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
 
     async def live() -> None:
-        ring = LocalRing(tuple(PORTS), folder=folder, ports=PORTS, settings=SETTINGS)
+        ring = LocalRing(REGIONS, folder=folder, ports=ports, settings=SETTINGS)
         async with ring, asyncio.TaskGroup() as parts:
             regions = list(ring.agents.values())
             await ring.define(BOARDS)
@@ -77,7 +87,7 @@ async def run(
             await overtake([agent.url for agent in regions])
             show(ring, finished)
             parts.create_task(_play(regions))
-            for name in PORTS:
+            for name in REGIONS:
                 parts.create_task(_keep_up(ring, name, tell))
 
     try:

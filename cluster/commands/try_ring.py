@@ -27,16 +27,23 @@ if TYPE_CHECKING:
     type=click.Path(path_type=Path, file_okay=False),
     help="Keep configuration and data in this new folder for later use.",
 )
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65_524),  # each Valkey prefers its agent's port plus 10
+    help="Port of region eu; us uses the next one. Both must be free."
+    " Default: 7401 and 7402, or random ports if those are in use.",
+)
 @click.option("--no-browser", is_flag=True, help="Print the console URL without opening a browser.")
-def try_ring(folder: Path | None, no_browser: bool) -> None:
+def try_ring(folder: Path | None, port: int | None, no_browser: bool) -> None:
     """Start two local regions with a sample game, and print commands to try.
 
     Each region runs an agent and Valkey. Ctrl-C stops them and, without --keep, deletes their data.
     """
     if folder is not None and folder.exists() and any(folder.iterdir()):
         raise CommandError(f"--keep: {folder} is not empty", _how_to_go_on(folder))
+    ports = _choose_ports(port)
     click.echo("Starting two regions; this takes a few seconds ...")
-    _run(folder, browser=not no_browser)
+    _run(folder, ports, browser=not no_browser)
     click.echo()
     if folder is None:
         click.echo("Both regions have stopped and their files were removed.")
@@ -44,7 +51,24 @@ def try_ring(folder: Path | None, no_browser: bool) -> None:
         click.echo(f"Both regions have stopped. {_how_to_go_on(folder)}")
 
 
-def _run(folder: Path | None, *, browser: bool) -> None:
+def _choose_ports(first_port: int | None) -> dict[str, int]:
+    """Return each region's port. Those of --port are reserved now, and never replaced by others."""
+    from cluster.local_ring.agent import free_port
+    from cluster.small_game import FIRST_PORT, ports_from
+
+    if first_port is None:
+        return ports_from(FIRST_PORT)
+    ports = ports_from(first_port)
+    for name, port in ports.items():
+        if free_port(port) != port:
+            raise CommandError(
+                f"--port: region {name} cannot listen on port {port} (in use or privileged)",
+                "Choose another port, or omit --port.",
+            )
+    return ports
+
+
+def _run(folder: Path | None, ports: dict[str, int], *, browser: bool) -> None:
     from multiprocessing import forkserver
 
     from agent.host import event_loop
@@ -53,7 +77,7 @@ def _run(folder: Path | None, *, browser: bool) -> None:
     from cluster.small_game import run
 
     def show(ring: LocalRing, finished: str) -> None:
-        click.echo(_first_steps(ring, folder, finished))
+        click.echo(_first_steps(ring, ports, folder, finished))
         if browser:
             _open(f"{next(iter(ring.agents.values())).url}/")
 
@@ -63,15 +87,13 @@ def _run(folder: Path | None, *, browser: bool) -> None:
     try:
         with safe_imports():
             forkserver.ensure_running()
-        event_loop.run(run(folder, show, click.echo))
+        event_loop.run(run(folder, ports, show, click.echo))
     except (RingError, OSError) as error:
         raise CommandError(str(error)) from None
 
 
-def _first_steps(ring: LocalRing, folder: Path | None, finished: str) -> str:
+def _first_steps(ring: LocalRing, ports: dict[str, int], folder: Path | None, finished: str) -> str:
     """The addresses, and commands to copy. `finished` is the ID of a window with rewards."""
-    from cluster.small_game import PORTS
-
     eu, us = (agent.url for agent in ring.agents.values())
     process = ring["us"].process
     tallyring = typed("tallyring")
@@ -90,7 +112,7 @@ def _first_steps(ring: LocalRing, folder: Path | None, finished: str) -> str:
         f"  {python} -m pip install ./client\n"
     )
     rest = "removes" if folder is None else "keeps"
-    taken = [str(port) for name, port in PORTS.items() if ring[name].port != port]
+    taken = [str(port) for name, port in ports.items() if ring[name].port != port]
     others = f"Another program is using port {' and '.join(taken)}.\n" if taken else ""
     return f"""
 {others}Two regions are running, eu and us. Players win matches and like puzzles.

@@ -6,6 +6,7 @@ import hashlib
 import json
 import re
 import shlex
+import socket
 from pathlib import Path
 from typing import get_args
 
@@ -18,7 +19,7 @@ from agent.service.tokens import Scope, read_tokens
 from cluster.cli import SUGGESTIONS, main
 from cluster.commands import board
 from cluster.commands.lazy import DESTRUCTIVE
-from cluster.local_ring.agent import free_port
+from cluster.local_ring.agent import free_port, release_ports
 from tests.simulator import __main__ as simulate
 from tests.unit.loaded_modules import OF_FILES, SLOW, commands_of, loaded_by
 
@@ -320,3 +321,20 @@ def test_help_points_from_each_command_to_its_lookalike():
         ("import", "board import"),
     ):
         assert f"'tallyring {other}" in " ".join(invoke(name, "--help").output.split())
+
+
+@pytest.mark.parametrize("region", ["eu", "us"])
+def test_try_rejects_a_requested_port_that_is_in_use(region: str, tmp_path: Path) -> None:
+    first_port = free_port(count=2)
+    release_ports(range(first_port, first_port + 2))
+    busy_port = first_port if region == "eu" else first_port + 1
+    with socket.create_server(("127.0.0.1", busy_port)):
+        result = invoke("try", "--port", str(first_port), "--keep", str(tmp_path / "game"))
+    assert result.exit_code == 1
+    assert f"region {region} cannot listen on port {busy_port}" in result.stderr
+    assert not (tmp_path / "game").exists()
+
+
+@pytest.mark.parametrize("port", ["0", "65525"])
+def test_try_rejects_a_port_out_of_range(port: str) -> None:
+    assert invoke("try", "--port", port).exit_code == 2

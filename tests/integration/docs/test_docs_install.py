@@ -22,7 +22,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from cluster.local_ring.agent import free_port
+from cluster.local_ring.agent import free_port, release_ports
 from tests.integration.docs.test_docs_recipes import scripts
 from tests.integration.fixtures.packages_rig import files_of, shell
 from tests.unit.documents import ROOT, page
@@ -127,17 +127,17 @@ async def get(session, url):
 
 async def test_wheel_serves_the_sample_game_console_and_openapi(tallyring, tmp_path):
     # The default ports belong to the tests of `tallyring try`, which may run concurrently.
-    program = (
-        "from cluster import cli, small_game;"
-        f" small_game.PORTS.update(eu={free_port()}, us={free_port()}); cli.main()"
-    )
-    command = tallyring.with_name("python"), "-c", program, "try", "--no-browser"
+    port = free_port(count=2)
+    release_ports(range(port, port + 2))  # the command reserves them itself
+    command = tallyring, "try", "--no-browser", f"--port={port}"
     async with (
         running(*command, folder=tmp_path) as process,
         aiohttp.ClientSession() as session,
     ):
         banner = (await process.stdout.readuntil(b"Ctrl-C stops")).decode()
-        url = re.search(r"http://127\.0\.0\.1:\d+", banner)[0]
+        url, us_url = (f"http://127.0.0.1:{each}" for each in (port, port + 1))
+        assert set(re.findall(r"http://[\d.:]+", banner)) == {url, us_url}
+        assert await get(session, f"{us_url}/v1/boards/trophies")
         await eventually(lambda: get(session, f"{url}/v1/boards/trophies/entries/ada"))
         assert await get(session, url) == page("agent/console/index.html")
         assert await get(session, f"{url}/console/app.js") == page("agent/console/app.js")
