@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol, Self, TypeVar, cast
@@ -14,12 +15,15 @@ from agent.region.consistency import Freshness, least_fresh
 from agent.region.counting import restore_data, sendable
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
+from agent.region.shard_wire import TIMEOUT_S
 from agent.region.writing import refused_with
 from agent.replica.imports import ImportPlan, ImportResults, ImportScores, RowImport, plan_import
 from agent.replica.operation import Imported
+from agent.scheduling import pace
 
 COMMIT_ROWS_MAX = 1_000  # of profiles or tiers: live writes wait behind at most this many
 PLAN_ROWS_MAX = 1_000  # planned on one snapshot; a dry run sees how these affect each other
+RESTING_S = TIMEOUT_S / 2  # after its arrival, a request finishes without rests
 
 
 class Rows(Protocol):
@@ -140,18 +144,33 @@ async def _plan(region: Region, part: RowImport) -> ImportPlan:
         return ImportPlan(Imported(), [located])
 
 
+async def _rest(region: Region, began_s: float, rests_end_s: float) -> None:
+    """Rest after a commit while clients are active.
+
+    Projecting and replicating a commit cost more than the commit itself. Without rests, that work
+    runs beside the next plan and commit, and live requests wait for the interpreter lock. The rate
+    of all requests would be no sign of clients, because it includes the import's own.
+    """
+    now_s = time.monotonic()
+    if region.queue.latency.is_recent() or pace.reads.per_s(now_s) >= pace.SERVING_REQUESTS_PER_S:
+        await asyncio.sleep(min(pace.REST_TIMES_MAX * (now_s - began_s), rests_end_s - now_s))
+
+
 async def _import_here(region: Region, rows: Rows) -> ImportReceipt:
     summary, has_written = Imported(), False
+    rests_end_s = time.monotonic() + RESTING_S
     try:
-        for part in rows.operations():
-            async with region.importing:
+        async with region.importing:
+            for part in rows.operations():
                 plan = await _plan(region, part)
                 summary.add(plan.summary)
                 for commit in plan.commits:
+                    began_s = time.monotonic()
                     receipt = await region.queue.submit(commit)
                     assert isinstance(receipt.answer, Imported)
                     summary.add(receipt.answer)
                     has_written = not rows.dry_run
+                    await _rest(region, began_s, rests_end_s)
     except Refused as error:
         if not has_written:
             raise

@@ -28,7 +28,7 @@ class Region(RankRegion):
 
     clock: the manual clock; None if entries use system time.
     counts, policy: their `committed` must be called after each commit.
-    importing: held from an import's plan to its last commit, so that the next plan includes them.
+    importing: held throughout a request that imports, so that the next plan includes its commits.
     """
 
     queue: CommitQueue

@@ -23,6 +23,7 @@ from cluster.commands.transfer.retries import Progress, with_retries
 from cluster.commands.transfer.sending import pipelined, wait_for_ranks
 
 BATCH_BYTES = 2**20
+IN_FLIGHT = 3
 CELL_OVERHEAD_BYTES = 40
 CHANGES_SHOWN = 10
 LAG_WARNING_MS = 10_000
@@ -159,7 +160,7 @@ class RewindJob:
         changes = self.changes(self.end or live, window, stage, progress)
         counts, largest, positions = Counter[str](), list[dict[str, Any]](), dict[int, str]()
         try:
-            for batch, response in pipelined(_batches(changes, live.shards), send):
+            for batch, response in pipelined(_batches(changes, live.shards), send, IN_FLIGHT):
                 counts.update(response["counts"])
                 for name, earlier, later in batch.changes:
                     if was_merged(by_slot(earlier), by_slot(later)):

@@ -15,7 +15,7 @@ from cluster.commands.terminal import CommandError, plural, typed
 from cluster.commands.transfer.importing import SUM_OR_COPIES, SUM_OR_PAGES, Import, Summary
 from cluster.commands.transfer.spool import Row, Spool
 
-SUM_BATCH_ROWS = 4_000
+SUM_BATCH_ROWS = 2_000
 KEEP_DAYS_MAX = 3_660
 KEEP_SPARE_DAYS = 30  # in a suggested `keep`, so that the oldest rows do not expire at once
 NO_UNDO = (

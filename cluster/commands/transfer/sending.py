@@ -13,19 +13,18 @@ from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError
 from cluster.commands.transfer.retries import with_retries
 
-IN_FLIGHT = 3
 Batch = TypeVar("Batch")
 
 
 def pipelined(
-    batches: Iterable[Batch], send: Callable[[Batch], dict[str, Any]]
+    batches: Iterable[Batch], send: Callable[[Batch], dict[str, Any]], in_flight: int
 ) -> Iterator[tuple[Batch, dict[str, Any]]]:
     """Send batches with retries, and yield each with its response, in order."""
     pending = deque[tuple[Batch, Future[dict[str, Any]]]]()
-    with ThreadPoolExecutor(IN_FLIGHT) as pool:
+    with ThreadPoolExecutor(in_flight) as pool:
         for batch in batches:
             pending.append((batch, pool.submit(with_retries, partial(send, batch))))
-            if len(pending) == IN_FLIGHT:
+            if len(pending) == in_flight:
                 oldest, response = pending.popleft()
                 yield oldest, response.result()
         for batch, response in pending:

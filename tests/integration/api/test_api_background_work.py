@@ -2,10 +2,12 @@
 
 import asyncio
 import threading
+from types import SimpleNamespace
 
 import pytest
 
 from agent.projection import windows
+from agent.region import importing
 from agent.replica.merge_plans import Planner
 from agent.store.committer import Committer
 from agent.store.manual_clock import ManualClock
@@ -51,6 +53,39 @@ async def send(api, route, rows):
     response = await api.post(f"/v1/boards/b/import/{route}", {"entries": rows})
     assert response.status == 200, response
     return response.body
+
+
+@pytest.fixture
+def rests(monkeypatch):
+    """The durations for which imports ask to sleep."""
+    durations = []
+
+    async def sleep(duration_s):
+        durations.append(duration_s)
+
+    monkeypatch.setattr(importing, "asyncio", SimpleNamespace(sleep=sleep))
+    monkeypatch.setattr(importing.pace, "reads", importing.pace.RequestRate())
+    monkeypatch.setattr("agent.scheduling.latency.RECENT_S", 60)
+    return durations
+
+
+async def test_import_rests_only_beside_live_writes_and_not_until_a_timeout(
+    api, commits, rests, monkeypatch
+):
+    await api.define("b", rule="sum", windows=WINDOWS)
+    await send(api, "scores", members())
+    assert not rests
+
+    await api.post("/v1/boards/b/entries", {"member": "live", "add": 1})
+    commits.clear()
+    await send(api, "past", history())
+    assert len(rests) >= len(commits) > 1
+    assert max(rests) > 0
+
+    rests.clear()
+    monkeypatch.setattr(importing, "RESTING_S", 0)
+    await send(api, "scores", members())
+    assert max(rests) <= 0
 
 
 @pytest.mark.parametrize(

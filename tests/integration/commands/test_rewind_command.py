@@ -33,9 +33,8 @@ import itertools, os, signal
 from cluster.cli import main
 from cluster.commands.api import Api
 from cluster.commands.rewind import job
-from cluster.commands.transfer import sending
 
-job.REWIND_MEMBERS_MAX, sending.IN_FLIGHT, send, batches = 5, 1, Api.send, itertools.count(1)
+job.REWIND_MEMBERS_MAX, job.IN_FLIGHT, send, batches = 5, 1, Api.send, itertools.count(1)
 
 def send_and_die(api, method, *arguments):
     response = send(api, method, *arguments)

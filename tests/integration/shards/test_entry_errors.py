@@ -17,6 +17,7 @@ from agent.region import importing, writing
 from agent.region.counting import WriteOptions
 from agent.replica.imports import ImportPlan
 from agent.replica.operation import Imported
+from agent.scheduling.latency import Latency
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, ask, members, process_at
 from tests.waiting import eventually
@@ -78,7 +79,7 @@ async def test_entries_of_a_stalled_shard_are_definite_only_if_they_were_not_sen
 def region_with(submit=None):
     """Shard 0 of 2, with only what routing needs."""
     shards = SimpleNamespace(count=2, own=0, of=lambda member: int(member != LOCAL))
-    queue = SimpleNamespace(state=None, submit=submit)
+    queue = SimpleNamespace(state=None, submit=submit, latency=Latency())
     counts = SimpleNamespace(refused=0)
     return SimpleNamespace(shards=shards, queue=queue, counts=counts, importing=asyncio.Lock())
 
