@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from cluster.commands.api import Api, api_options, segment
-from cluster.commands.export_file import output_option
+from cluster.commands.export_file import output_option, replacing
 from cluster.commands.table_options import reader_options
 from cluster.commands.terminal import CommandError, dry_run_option, plural, safe, say
 
@@ -124,7 +124,6 @@ def export_tiers(api: Api, board: str, league: str, output: Path) -> None:
     Members without a certified result or an assigned tier are in the first tier, and are omitted.
     """
     from cluster.commands.transfer.listings import pages, write_rows
-    from cluster.tables.text import escape
 
     pending = False
 
@@ -134,8 +133,8 @@ def export_tiers(api: Api, board: str, league: str, output: Path) -> None:
             pending |= page["pending"]
             yield from page["tiers"]
 
-    columns = dict.fromkeys(("member", "tier", "source", "since"), lambda text: escape(text or ""))
-    count = write_rows(output, rows(), columns)
+    with replacing(output) as draft:
+        count = write_rows(draft, dict.fromkeys(("member", "tier", "source", "since")), rows())
     if pending:
         say("warning: an earlier window may still change these tiers", err=True)
     text = f"{plural(count, 'tier')} written to {output}"

@@ -48,16 +48,6 @@ class GroupColumns(NamedTuple):
         band = {"band": row.get("band")} if self.has_band else {}
         return band | {field: by_name for field, by_name in nested.items() if by_name}
 
-    def cells(self, row: Row) -> dict[str, str]:
-        """`fields` as text by CSV header, such as `groups.country`."""
-        cells: dict[str, str] = {}
-        for field, value in self.fields(row).items():
-            if isinstance(value, dict):
-                cells |= {f"{field}.{name}": text or "" for name, text in value.items()}
-            else:
-                cells[field] = value or ""
-        return cells
-
 
 def live_columns(definition: Mapping[str, Any]) -> GroupColumns:
     """The columns of a board's present definition."""

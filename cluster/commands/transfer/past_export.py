@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -15,7 +14,6 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from agent.boards.definition import Definition
-from agent.boards.score_text import to_text
 from agent.boards.windows.series import Calendar, Series, Window
 from agent.boards.windows.spec import all_series
 from agent.boards.windows.zones import DAY_MS
@@ -24,11 +22,11 @@ from cluster.commands.api import Api, segment
 from cluster.commands.terminal import CommandError, say
 from cluster.commands.transfer.exporting import GROUPS_OMITTED, describe
 from cluster.commands.transfer.group_columns import GroupColumns, live_columns, with_groups
+from cluster.commands.transfer.listings import write_rows
 from cluster.commands.transfer.live_rows import Row, stored_rows
 from cluster.commands.transfer.merged_guests import MergedGuests
 from cluster.commands.transfer.past_import import KEEP_DAYS_MAX
 from cluster.commands.transfer.retries import Progress, with_retries
-from cluster.tables.text import csv_line, escape, json_cell
 from cluster.tables.times import unix_ms
 
 SHORTEST_FIRST = ("hour", "day", "week", "month", "year")
@@ -81,9 +79,13 @@ def export_past(
                 summary.first = summary.first or window.id
                 summary.last = window.id
 
-    columns = [column.name for column in definition.columns or ()]
-    has_data = definition.scoring.register is not None
-    _write(output, rows(), columns, grouped, has_data=has_data)
+    columns = dict.fromkeys(column.name for column in definition.columns or ())
+    header = {"date": None, "member": None, "score": columns, "scored_at": None}
+    if definition.scoring.register is not None:
+        header["data"] = None
+    if grouped.groups:
+        header["groups"] = dict.fromkeys(grouped.groups)
+    write_rows(output, header, ({field: row[field] for field in header} for row in rows()))
     if guests:
         guests.check(windows[-1].start_ms)
     return summary
@@ -167,31 +169,3 @@ def _times(series: Series, window: Window, reached_at: str | None) -> Row:
     reached_ms = unix_ms(datetime.fromisoformat(reached_at or start), None)
     is_within = reached_at and window.start_ms <= reached_ms < window.end_ms
     return {"date": date, "scored_at": reached_at if is_within else start}
-
-
-def _write(
-    output: Path,
-    rows: Iterable[Row],
-    columns: Sequence[str],
-    grouped: GroupColumns,
-    *,
-    has_data: bool,
-) -> None:
-    if output.suffix.lower() != ".csv":
-        fields = ["date", "member", "score", "scored_at"]
-        fields += ["data"] * has_data + ["groups"] * bool(grouped.groups)
-        with output.open("w", encoding="utf-8") as file:
-            for row in rows:
-                record = {name: row[name] for name in fields}
-                file.write(json.dumps(record, ensure_ascii=False) + "\n")
-        return
-    added = ["scored_at", *["data"] * has_data, *(f"groups.{name}" for name in grouped.groups)]
-    added = [f"{name}.1" if name in columns else name for name in added]  # as in other exports
-    with output.open("w", encoding="utf-8-sig", newline="") as file:  # Excel needs the BOM
-        file.write(csv_line(["date", "member", *(columns or ["score"]), *added]))
-        for row in rows:
-            scores = [row["score"][name] for name in columns] or [row["score"]]
-            cells = [row["date"], escape(row["member"]), *map(to_text, scores), row["scored_at"]]
-            cells += [json_cell(row["data"])] * has_data
-            cells += [escape(row["groups"][name] or "") for name in grouped.groups]
-            file.write(csv_line(cells))

@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any
 
 from cluster.commands.api import Api
+from cluster.commands.export_file import replacing
 from cluster.commands.transfer.listings import pages, write_rows
 from cluster.commands.transfer.spool import temporary_database
-from cluster.tables.text import escape, json_cell
 
 
 def run_export(api: Api, output: Path) -> int:
     """Replace `output` once all profiles are read; returns their number."""
-    columns = {"member": escape, "name": escape, "data": json_cell}
-    return write_rows(output, _profiles(api), columns)
+    with replacing(output) as draft:
+        return write_rows(draft, dict.fromkeys(("member", "name", "data")), _profiles(api))
 
 
 def with_profiles(api: Api, rows: Iterable[dict[str, Any]]) -> Iterator[dict[str, Any]]:
