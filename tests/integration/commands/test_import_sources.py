@@ -8,10 +8,10 @@ from itertools import count
 
 import pytest
 import pytest_asyncio
-from redis.asyncio import Redis
+from redis.asyncio import Redis, RedisCluster
 
 from cluster.commands.api import Api
-from cluster.local_ring.rank_servers import start_server
+from cluster.local_ring.rank_servers import cluster, start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.regions_rig import SETTINGS
@@ -185,6 +185,20 @@ async def test_repeated_source_is_rejected(agent, cli, servers, saved, name):
     assert "--sum-rows" in await cli.fails(*command, eu, us, key)
     await cli.says(*command, eu, us, key, "--sum-rows")
     assert scores(agent, "counters", name) == {"home": 14}
+
+
+async def test_a_pattern_needs_every_primary_of_a_cluster(agent, cli, name, tmp_path):
+    async with cluster(tmp_path, has_replicas=False) as nodes:
+        counts = {f"{n}": n for n in range(1, 31)}
+        async with RedisCluster(host="127.0.0.1", port=nodes.servers[0].port) as client:
+            await client.mset_nonatomic({name + key: value for key, value in counts.items()})
+        command = ("counters", "import", "--redis-pattern", f"{name}*")
+        urls = [server.url for server in nodes.servers]
+        assert "every primary" in await cli.fails(*command, *urls[:2])
+        assert scores(agent, "counters", name) == {}
+        assert 0 < (await cli.answers(*command, urls[0], "--incomplete"))["imported"] < 30
+        await cli.says(*command, *urls)
+        assert scores(agent, "counters", name) == counts
 
 
 async def test_two_keys_for_a_single_source_are_rejected(agent, cli, servers, name):
