@@ -89,6 +89,12 @@ from cluster.commands.terminal import dry_run_option, yes_option
     " gain. Default: no, but reject large first totals.",
 )
 @click.option(
+    "--falls",
+    type=click.Choice(["loss", "restart"]),
+    help="With --running-totals: whether a lower total is a loss, or a count that started again"
+    " from 0. Default: reject it.",
+)
+@click.option(
     "--columns",
     type=click.Choice(["members", "dates"]),
     help="The file has one column of scores per member, or one per date.",

@@ -6,6 +6,7 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from itertools import cycle
 from os.path import realpath
 from pathlib import Path
@@ -29,7 +30,7 @@ from cluster.commands.terminal import (
 from cluster.commands.transfer.earlier_reading import (
     Values,
     check_earlier_reading,
-    warnings_of_stored_totals,
+    check_stored_totals,
 )
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.importing import Import, Summary
@@ -156,23 +157,21 @@ class _Command:
     options: FileOptions
 
     def run(self, terminal: _Terminal, *, dry_run: bool) -> Summary:
-        def read_with(values: Values) -> Summary:
-            options = replace(self.options, **values, replace=False, partial=self.options.past)
-            silent = _Terminal(terminal.progress, asks=False, is_silent=True)
-            return replace(self, options=options)._attempt(silent, dry_run=True, is_probe=True)
-
-        check_earlier_reading(self.options, self.target.definition, read_with)
+        check_earlier_reading(self.options, self.target.definition, partial(self._probe, terminal))
         try:
-            summary = self._attempt(terminal, dry_run=dry_run)
+            return self._attempt(terminal, dry_run=dry_run)
         except SourceError as error:
             questions = error.problems.questions
             command = command_with(questions) if questions else ""
             raise SourceError(error.outcome, error.problems, command) from None
-        summary.warnings += warnings_of_stored_totals(self.options, summary, read_with)
-        return summary
+
+    def _probe(self, terminal: _Terminal, values: Values) -> Summary:
+        """Ask whether a reading is stored, however doubtful that reading is."""
+        options = replace(self.options, **values, replace=False, partial=self.options.past)
+        silent = _Terminal(terminal.progress, asks=False, is_silent=True)
+        return replace(self, options=options)._attempt(silent, dry_run=True, is_probe=True)
 
     def _attempt(self, terminal: _Terminal, *, dry_run: bool, is_probe: bool = False) -> Summary:
-        """A probe asks whether a reading is stored, however doubtful that reading is."""
         options, sources = self.options, self.sources
         validator = Validator(
             self.target.definition,
@@ -194,28 +193,21 @@ class _Command:
                 files[index] if key is None else RedisSource(url, key, validator, sources.selection)
                 for index, (url, key) in enumerate(sources.locations)
             )
-            job = self._job(validator, terminal)
+            job = self._job(terminal)
             if not is_probe:
                 job.problems = stage.problems
+                job.check = partial(check_stored_totals, options, partial(self._probe, terminal))
             job.notes = stage.warnings
             summary = job.run(readers, spool, dry_run=dry_run)
         summary.rounded = validator.rounded
         return summary
 
-    def _job(self, validator: Validator, terminal: _Terminal) -> Import:
+    def _job(self, terminal: _Terminal) -> Import:
         options, target = self.options, self.target
-        stores_sums = validator.adds_results or not options.results
-        arguments = (
-            *(target.api, target.board, target.window, target.definition),
+        kind = PastUndo if options.undo else PastImport if options.past else Import
+        return kind(
+            *(target.api, target.board, target.window, target.definition, options),
             *(terminal.progress, terminal.warn, terminal.confirm),
-            *(options.replace, options.adds_rows and stores_sums, options.pages),
-        )
-        if not options.past:
-            return Import(*arguments, update=options.update, add=options.add)
-        return (PastUndo if options.undo else PastImport)(
-            *arguments,
-            is_partial=options.partial,
-            has_ids=bool(options.id_column),
         )
 
 

@@ -18,7 +18,7 @@ _IMPORT_OPTIONS = {  # those of `board import` that apply to counters
     *("header", "keys", "pages", "dry_run", "url", "token", "tls", "as_json"),
     *("skip_member", "count_rows", "columns", "running_totals", "later_wins", "at_column", "yes"),
     *("redis_key", "redis_pattern", "skip_invalid", "strip_prefix", "prefix"),
-    *("sheet", "incomplete", "backslashes", "update", "add", "no_ranks", "period"),
+    *("sheet", "incomplete", "backslashes", "update", "add", "no_ranks", "period", "falls"),
 }
 
 

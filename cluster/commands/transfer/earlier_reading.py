@@ -51,21 +51,18 @@ def check_earlier_reading(options: FileOptions, definition: Definition, dry_run:
             )
 
 
-def warnings_of_stored_totals(options: FileOptions, summary: Summary, dry_run: DryRun) -> list[str]:
+def check_stored_totals(options: FileOptions, dry_run: DryRun, preview: Summary) -> None:
     """Leaving out a row does not remove it, if an earlier import of the file included it."""
     leaves_out = options.total_row == "skip" or options.skip_member
-    if not (leaves_out and options.past and summary.unchanged) or options.undo:
-        return []
-    try:
-        stored = dry_run({"total_row": "keep", "skip_member": ()}).unchanged
-    except CommandError:
-        return []
-    written = 0 if summary.dry_run else summary.imported
-    warning = (
-        "an earlier import included rows that are left out now, and they stay on the board; to"
-        " remove them, repeat that import with --undo --replace --total-row keep, and then this one"
-    )
-    return [warning] * (stored > summary.unchanged + written)
+    if not (leaves_out and options.past and preview.unchanged) or options.undo:
+        return
+    if _is_stored({"total_row": "keep", "skip_member": ()}, dry_run):
+        raise CommandError(
+            "rows that are left out now were already imported, and would stay on the board;"
+            " nothing was imported",
+            "to add only new rows, use the options of that import. To remove the others from a sum"
+            " board, repeat its command with --undo --total-row keep",
+        )
 
 
 def _is_stored(reading: Values, dry_run: DryRun) -> bool:

@@ -30,6 +30,7 @@ _REQUIRED_OPTIONS = {
     "time_of_day": "results",
     "midnights": "results",
     "baseline": "running_totals",
+    "falls": "running_totals",
 }
 _CONFLICTING_OPTIONS = {
     "group_column": ("no_groups",),
@@ -83,6 +84,7 @@ class FileOptions:
     columns: str | None
     running_totals: bool | None
     baseline: bool | None
+    falls: str | None
     later_wins: bool
     midnights: str | None
     clock_change: str | None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Any, ClassVar
@@ -41,16 +40,8 @@ _CAUSES = {
 }
 
 
-@dataclass
 class PastImport(Import):
-    """An import of dated results that includes ended windows.
-
-    is_partial: continue although some windows cannot take their rows.
-    has_ids: the rows have IDs, so a repeated row is a duplicate and is not added up.
-    """
-
-    is_partial: bool = False
-    has_ids: bool = False
+    """An import of dated results that includes ended windows."""
 
     too_late_remedy = "check the dates"
     missed_detail: ClassVar[str] = "some windows cannot take their rows"
@@ -70,11 +61,11 @@ class PastImport(Import):
             self.confirm(f"The rows would be added to {self.board} permanently.")
 
     def _add(self, spool: Spool, row: Row) -> None:
-        if not self._stores_sums or self.has_ids:
+        if not self._stores_sums or self.options.id_column:  # a repeated ID is a duplicate
             if earlier := spool.add(row):
                 self._resolve(spool, earlier, row)
         elif earlier := spool.add(row, may_repeat=False):
-            if not (self.sum_rows or self.pages) and earlier.source == row.source:
+            if not (self.options.adds_rows or self.options.pages) and earlier.source == row.source:
                 cause = f"{row.member!r:.60} has another row of this time in line {earlier.line}"
                 self._reject(f"{self._place(row)}: {cause}; {SUM_OR_COPIES}", SUM_OR_PAGES)
             self._combined += 1
@@ -89,7 +80,7 @@ class PastImport(Import):
         for member, group in groupby(rows, attrgetter("member")):
             own = [row._replace(key="") for row in islice(group, BATCH_ENTRIES_MAX + 1)]
             if len(own) > BATCH_ENTRIES_MAX:
-                other_remedy = ", or omit --id-column" * self.has_ids
+                other_remedy = ", or omit --id-column" * bool(self.options.id_column)
                 self._reject(
                     f"{self._place(own[0])}: {member!r:.60} has more than the limit of"
                     f" {BATCH_ENTRIES_MAX:,} results per member; import one period after"
@@ -109,7 +100,7 @@ class PastImport(Import):
         self._scores_kept.clear()
         summary = super()._send(rows, total, dry_run=dry_run, may_be_export=may_be_export)
         missed = [*map(self._describe, summary.missed)]
-        if missed and not self.is_partial:
+        if missed and not self.options.partial:
             outcome = self.wording.nothing_written if dry_run else "the other windows were changed"
             detail, hint = f"{self.missed_detail}; {outcome}", self.partial_hint
             document = {"detail": detail, "hint": hint, "errors": missed}

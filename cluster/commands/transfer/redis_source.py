@@ -13,11 +13,10 @@ import redis
 
 from agent.errors import Refused
 from cluster.commands.transfer.redis_access import SCAN_COUNT, masked, redis_client, require_type
-from cluster.commands.transfer.sources import describe
+from cluster.commands.transfer.sources import Source, describe
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError
-from cluster.tables.records import Records
 
 _OWN_KEY = re.compile(rb"(lb|ct|tr):\{s[\d.]+\}")
 _NUMBER = re.compile(rb"-?\d{1,40}(\.\d+)?")
@@ -32,27 +31,17 @@ class Selection(NamedTuple):
     incomplete: bool
 
 
-class RedisSource:
+class RedisSource(Source):
     """The sorted set or hash `key`, or the strings that match it as a pattern."""
 
     def __init__(self, url: str, key: str, validator: Validator, selection: Selection) -> None:
         self._server = f"{masked(url)}: " if selection.urls > 1 else ""
-        self.name = f"{self._server}Redis {'pattern' if selection.is_pattern else 'key'} {key!r}"
-        self.warnings: list[str] = []
-        self.skipped = 0
-        self.left_out = Counter[str]()
-        self.file: Records | None = None
-        self.is_renamed = any(validator.prefixes)
-        self.time_column: str | None = None
+        name = f"{self._server}Redis {'pattern' if selection.is_pattern else 'key'} {key!r}"
+        super().__init__(name, is_renamed=any(validator.prefixes))
         self._url = url
         self._key = key
         self._validator = validator
         self._selection = selection
-        self._scanned = self._members = 0
-
-    def progress(self) -> tuple[int, int]:
-        """Return the members read and the size of the key."""
-        return self._scanned, self._members
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each member or its error. A scan may return a member more than once."""
@@ -61,9 +50,10 @@ class RedisSource:
 
     def _scan(self, client: redis.Redis) -> Iterator[Row | InputError]:
         is_pattern, skip_invalid, *_ = self._selection
+        scanned = 0
         skipped, examples = Counter[str](), dict[str, str]()
         for name, value in self._strings(client) if is_pattern else self._fields(client):
-            self._scanned += 1
+            scanned += 1
             label = f"{name.decode(errors='backslashreplace')!r:.60}"
             if is_pattern and _OWN_KEY.match(name):
                 kind = "Tallyring's own keys"
@@ -83,7 +73,7 @@ class RedisSource:
             examples.setdefault(kind, label)
         self.skipped = skipped.total()
         self.warnings += (f"skipped {k} ({n:,}), such as {examples[k]}" for k, n in skipped.items())
-        if self.skipped == self._scanned:
+        if self.skipped == scanned:
             causes = self.warnings or ["check it, and the database number in the URL"]
             raise InputError("; ".join([f"{self.name} selects no values", *causes]))
 
@@ -108,9 +98,9 @@ class RedisSource:
             raise InputError(f"{self._server}{error}; {remedy}") from None
         size = client.hlen if kind == b"hash" else client.zcard
         scan = client.hscan_iter if kind == b"hash" else client.zscan_iter
-        self._members = size(self._key)
+        self.size = size(self._key)
         yield from scan(self._key, count=SCAN_COUNT)
-        if size(self._key) != self._members:
+        if size(self._key) != self.size:
             raise InputError(f"{self.name} changed while it was read; stop its writers first")
 
     def _strings(self, client: redis.Redis) -> Iterator[tuple[bytes, Any]]:

@@ -84,6 +84,7 @@ def days(member, *scores, first=1):
 
 
 RISING = HEADER + days("ann", *range(10, 201, 10))
+RESTARTED = HEADER + days("ann", 10, 20, 4, 9)
 FORTNIGHTS = [
     HEADER + days("ann", *[5, 1] * 7),
     HEADER + days("ann", *[1, 5] * 6, 1, first=8),
@@ -121,6 +122,8 @@ LAPS = "pos,member,score\n1,ivy,61.234\n2,noor,62.1\n"
         (HEADER + days("ann", 5) * 2, "--past", "--pages", {"ann": 5}),
         (HEADER + days("ann", 900, 910), "--past --running-totals", "--baseline", {"ann": 10}),
         (HEADER + days("ann", 900, 910), "--past --running-totals", "--no-baseline", {"ann": 910}),
+        (RESTARTED, "--past --running-totals", "--falls loss", {"ann": 9}),
+        (RESTARTED, "--past --running-totals", "--falls restart", {"ann": 29}),
         (f"{HEADER}2039-W41,ann,1\n", "--past", "--period day", {"ann": 1}),
         (f"{HEADER}2039-08-01,ann,2\n2039-09-01,ann,1\n", "--past", "--period day", {"ann": 3}),
     ],
@@ -188,8 +191,7 @@ async def test_a_total_below_the_imported_history_needs_an_option(board):
 async def test_running_totals_that_start_high_fall_and_continue(board):
     await board.define(f"{DAYS} --decimals 2")
     text = HEADER + days("ann", 9000.1, 9000.3, 9000.3, 9000.2)
-    summary = await board.load(text, "--past --running-totals --baseline")
-    assert "9000.3 to 9000.2" in summary["warnings"][0]
+    summary = await board.load(text, "--past --running-totals --baseline --falls loss")
     assert (summary["rows"], summary["imported"], summary["no_gain"]) == (4, 2, 2)
     assert await board.scores("day:2039-11-03") == {}
     following = HEADER + days("ann", 9000.2, 9005, first=4)
@@ -266,12 +268,13 @@ async def test_corrected_midnights_do_not_add_to_an_import_as_times(board, repla
     assert await board.scores() == {"ann": 6, "bob": 4}
 
 
-async def test_totals_of_an_earlier_import_cause_a_warning_until_they_are_undone(board):
+async def test_totals_of_an_earlier_import_must_be_undone_first(board):
     await board.define()
     text = HEADER + days("Total", 8, 3) + days("ann", 5, 2) + days("bob", 3, 1)
     await board.load(text, "--past --total-row keep")
-    warning = (await board.load(text, "--past --total-row skip"))["warnings"][-1]
-    await board.load(text, "--past " + warning.partition("import with ")[2].partition(",")[0])
+    error = await board.refusal(text + days("ann", 1, first=3), "--past --total-row skip")
+    assert await board.scores() == {"Total": 11, "ann": 7, "bob": 4}
+    await board.load(text, "--past " + error["hint"].partition("command with ")[2])
     for _ in range(2):
         assert len((await board.load(text, "--past --total-row skip"))["warnings"]) == 1
     assert await board.scores() == {"ann": 7, "bob": 4}
@@ -627,7 +630,9 @@ async def test_a_long_cell_of_spaces_is_rejected(board, text, options):
     assert (await board.refusal(text % (" " * 600_000), options))["count"] > 0
 
 
-async def test_memory_does_not_grow_with_the_file(board):
+async def test_memory_does_not_grow_with_the_file(board, monkeypatch):
+    # With more, the peak depends on whether two threads happen to encode their batches at once.
+    monkeypatch.setattr("cluster.commands.transfer.importing.IN_FLIGHT", 1)
     await board.define("--window all")
     header = "member," + ",".join(f"2039-11-{day:02}" for day in range(1, 11)) + "\n"
     peaks = []

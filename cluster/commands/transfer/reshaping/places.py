@@ -18,11 +18,12 @@ _THOUSANDS = re.compile(r"(?<=\d)[,.' ](?=\d{3})")
 
 
 class Places:
-    """The places that a file gives its rows, in an empty database."""
+    """The places that a file gives its rows. They replace those of the previous file."""
 
     def __init__(self, database: sqlite3.Connection, definition: Definition) -> None:
         self._database = database
         self._definition = definition
+        database.execute("DROP TABLE IF EXISTS places")
         database.execute("CREATE TABLE places (score, place, at_ms, member, line)")
 
     def add(self, record: Record, row: Row) -> None:

@@ -68,22 +68,13 @@ class Gains:
         self._options = options
         self._format = validator.format
         self._combiner = Combiner(validator.definition, results=True)
-        self._starts = self._start_sum = self._changes = self._change_sum = self._falls = 0
+        self._starts = self._start_sum = self._changes = self._change_sum = 0
         self._largest_start: Row | None = None
-        self._first_fall: tuple[Row, Row] | None = None
 
     def replace_totals(self) -> None:
         """Change the staged rows, or add a problem."""
-        stage = self._stage
-        stage.change_scores(self._gains(), reason="no_gain")
+        self._stage.change_scores(self._gains(), reason="no_gain")
         self._check_starts()
-        if self._first_fall:
-            before, after = self._first_fall
-            stage.warnings.append(
-                f"{plural(self._falls, 'running total')} fell, which counts as a loss, such as"
-                f" {after.member!r:.60} from {self._shown(before)} to {self._shown(after)} in"
-                f" {stage.place(after)}"
-            )
 
     def _gains(self) -> Iterator[tuple[int, int | None]]:
         """A member's last row of each time gets the gain."""
@@ -135,18 +126,24 @@ class Gains:
         return row.score
 
     def _change(self, previous: Row, row: Row) -> int:
+        has_fallen = self._first_number(row) < self._first_number(previous)
+        if has_fallen and self._options.falls is None:
+            self._reject_fall(previous, row)
+        is_restart = has_fallen and self._options.falls == "restart"
         try:
-            gain = self._combiner.gain(previous, row)
+            gain = row.score if is_restart else self._combiner.gain(previous, row)
         except InputError as error:
             self._stage.reject(f"{self._stage.place(row)}: {error}")
             return 0
         if gain:
             self._changes += 1
             self._change_sum += abs(gain)
-        if gain < 0 and not self._format.columns:
-            self._falls += 1
-            self._first_fall = self._first_fall or (previous, row)
         return gain
+
+    def _first_number(self, row: Row) -> float:
+        """Later columns, such as a goal difference, may fall in any case."""
+        score = self._format.show(row.score)
+        return next(iter(score.values())) if isinstance(score, dict) else score
 
     def _check_starts(self) -> None:
         """A lifetime total would win the day and the week of the first row."""
@@ -161,6 +158,15 @@ class Gains:
                 " earlier import, or --no-baseline to count them as gains of their dates"
             )
             self._stage.reject(message, ["--baseline", "--no-baseline"])
+
+    def _reject_fall(self, previous: Row, row: Row) -> None:
+        cause = (
+            f"the total of {row.member!r:.60} falls from {self._shown(previous)} to"
+            f" {self._shown(row)}; pass --falls loss to subtract the difference, or --falls restart"
+            " if the count started again from 0"
+        )
+        answers = "--falls loss", "--falls restart"
+        self._stage.reject(f"{self._stage.place(row)}: {cause}", answers)
 
     def _reject_conflict(self, earlier: Row, row: Row) -> None:
         cause = (

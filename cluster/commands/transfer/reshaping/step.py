@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing
 from functools import cached_property, partial
 from itertools import chain, pairwise, repeat
 from pathlib import Path
@@ -31,7 +30,8 @@ from cluster.commands.transfer.reshaping.stage import Stage
 from cluster.commands.transfer.reshaping.times import TimeColumn
 from cluster.commands.transfer.reshaping.totals import TotalRows
 from cluster.commands.transfer.retries import Progress
-from cluster.commands.transfer.spool import Row, temporary_database
+from cluster.commands.transfer.sources import Source
+from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError, MissingColumnError
 from cluster.tables.fields import Field
@@ -49,40 +49,27 @@ class InputFile(NamedTuple):
     name: str
 
 
-class FileSource:
-    """The reshaped rows of one file, as a `Source`."""
+class FileSource(Source):
+    """The reshaped rows of one file."""
 
-    def __init__(self, stage: Stage, index: int, records: Records, *, is_renamed: bool) -> None:
-        self.name = records.name
-        self.warnings: list[str] = []
-        self.skipped = 0
-        self.left_out = stage.left_out[index]
-        self.file: Records | None = records
-        self.is_renamed = is_renamed
+    def __init__(self, stage: Stage, index: int, file: Records, *, is_renamed: bool) -> None:
+        super().__init__(file.name, is_renamed, file, left_out=stage.left_out[index])
         self._stage = stage
         self._index = index
-        self._records = records
-        self._done = self._count = 0
 
     @cached_property
     def time_column(self) -> str | None:
         """The header of the file's times, even if no option selects them."""
-        records = self._records
+        assert self.file is not None
         for field in "at", UNREAD_TIME:
-            if field in records.selected:
-                return records.headers[field]
-        return unread_times(records)
+            if field in self.file.selected:
+                return self.file.headers[field]
+        return unread_times(self.file)
 
     def rows(self) -> Iterator[Row | InputError]:
         """Yield each row or its error."""
-        self._count = self._stage.count(self._index)
-        for row in self._stage.rows(self._index):
-            self._done += 1
-            yield row
-
-    def progress(self) -> tuple[int, int]:
-        """Return the number of rows that were yielded, and of all."""
-        return self._done, self._count
+        self.size = self._stage.count(self._index)
+        return self._stage.rows(self._index)
 
 
 class Reshaper:
@@ -134,23 +121,22 @@ class Reshaper:
         stage.names[index] = source.name
         totals = TotalRows(stage, index, len(validator.decimals), options)
         problems: list[InputError] = []
-        with closing(temporary_database()) as database:
-            places = Places(database, validator.definition)
-            rows = self._row_reader(table, places)
-            try:
-                if self._stage_rows(index, rows, totals, table.records):
-                    totals.resolve(is_export=table.records.is_export)
-                    problems += rows.problems()
-                    source.warnings += rows.warnings()
-            except MissingColumnError as error:
-                if may_be_row(error.names):
-                    problems.append(InputError(str(error), ["--header NAMES"]))
-                else:
-                    known = open_table(fields_among(error.names, fields))
-                    problems += missing_columns(error, fields)
-                    problems += self._sample(known, error.names, places)
-            except InputError as error:
-                problems.append(error)
+        places = Places(stage.database, validator.definition)
+        rows = self._row_reader(table, places)
+        try:
+            if self._stage_rows(index, rows, totals, table.records):
+                totals.resolve(is_export=table.records.is_export)
+                problems += rows.problems()
+                source.warnings += rows.warnings()
+        except MissingColumnError as error:
+            if may_be_row(error.names):
+                problems.append(InputError(str(error), ["--header NAMES"]))
+            else:
+                known = open_table(fields_among(error.names, fields))
+                problems += missing_columns(error, fields)
+                problems += self._sample(known, error.names, places)
+        except InputError as error:
+            problems.append(error)
         for problem in problems:
             stage.problems.add(problem)
         source.skipped = rows.skipped
