@@ -16,18 +16,20 @@ from redis.asyncio import Redis
 from agent.boards.finals.rows import NO_HEADER, Ranked, ranked_rows
 from agent.crdt.group import division_name
 from agent.store.lists.list_file import write_list
-from bench import profiles, requests, workload
+from bench import requests, workload
 from bench.commands import measure
 from bench.figures import Figure
 from bench.load import Clients
 from bench.rig import Rig
 from bench.scale import Scale
 from bench.workload import AGENT
+from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 
 PLAYERS_MAX = 100_000
 WINDOWS = 3  # in workload.DEFINITION
 BATCH = 1_000
+PROFILES_BATCH = 10_000
 DIVISIONS = {"name": "league", "size": 30}  # needs more memory and disk than a few large groups
 FINAL_ROWS = 30_000
 
@@ -93,12 +95,26 @@ async def _score_costs(
     return _Scores(memory / scores, unkeyed_bytes / scores, update_us), key_bytes
 
 
+def _profile_of(number: int) -> dict[str, object]:
+    """A member's name and avatar URL."""
+    avatar = f"https://example.com/avatars/{number}.png"
+    return {"name": f"Player {number}", "data": {"avatar": avatar}}
+
+
+async def _name_all(agent: LocalAgent, members: int) -> None:
+    """Give every member a profile."""
+    for first in range(0, members, PROFILES_BATCH):
+        numbers = range(first, min(first + PROFILES_BATCH, members))
+        rows = [{"member": requests.member(number), **_profile_of(number)} for number in numbers]
+        await workload.call(f"{agent.url}/v1/profiles", "POST", {"profiles": rows})
+
+
 async def _profile_overhead(ring: LocalRing, redis: Redis, players: int) -> tuple[float, float]:
     """Return the bytes that a profile needs in Redis and on disk, minus those of its JSON."""
     disk, memory = await _database_bytes(ring), await _memory_bytes(redis)
-    await profiles.name_all(ring[AGENT], players)
+    await _name_all(ring[AGENT], players)
     await workload.drain(ring[AGENT])
-    text = sum(len(msgspec.json.encode(profiles.profile_of(n))) for n in range(players))
+    text = sum(len(msgspec.json.encode(_profile_of(n))) for n in range(players))
     memory, disk = await _memory_bytes(redis) - memory, await _database_bytes(ring) - disk
     return (memory - text) / players, (disk - text) / players
 

@@ -77,11 +77,6 @@ class Driven:
         return self.requests / self.seconds
 
     @property
-    def p50_ms(self) -> float:
-        """The median latency."""
-        return percentile_ms(self.latencies_s, 0.5)
-
-    @property
     def p99_ms(self) -> float:
         """The 99th percentile of the latencies."""
         return percentile_ms(self.latencies_s, 0.99)

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import time
 from array import array
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from random import Random
 from typing import NamedTuple
 
-import msgspec
-
 MEMBER = "m%08d"
-READS = 20_000  # prepared for a load, which repeats them
 _RESULT = b'{"member":"m%08d","add":%d,"key":"%016x","at":%d}'
 _SPREAD = 7_368_787  # a prime: has no factor in common with any round number
 
@@ -29,54 +26,30 @@ def resp(*parts: bytes) -> bytes:
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(p), p) for p in parts)
 
 
-def new_batches(board: str, size: int, batches: int) -> list[bytes]:
-    """Return batches that each add `size` new members."""
-    bodies = (
-        {"entries": [{"member": f"n{first + i:010}", "add": 1} for i in range(size)]}
-        for first in range(0, batches * size, size)
-    )
-    return [http("POST", f"/v1/boards/{board}/entries", msgspec.json.encode(b)) for b in bodies]
-
-
 def now_ms() -> int:
     """Return the Unix time."""
     return time.time_ns() // 1_000_000
 
 
 class Results(NamedTuple):
-    """Keyed match results of random members, `size` per request; each seed has its own keys.
-
-    clock: returns the results' `at`; it must be picklable.
-    retries: another seed. Each request ends with the first result of that seed's request.
-    """
+    """Keyed match results of random members, `size` per request; each seed has its own keys."""
 
     board: str
     size: int
     population: int
     seed: int
-    clock: Callable[[], int] = now_ms
-    retries: int | None = None
 
     def requests(self) -> Iterator[bytes]:
         """Return endless requests, each built when it is sent so that its `at` is current."""
-        own, other = Random(self.seed), Random(self.retries)
+        random = Random(self.seed)
 
         def request() -> bytes:
-            keys, at_ms = array("Q", own.randbytes(8 * self.size)), self.clock()
-            if self.retries is not None:
-                keys[-1] = array("Q", other.randbytes(8 * self.size))[0]
+            keys, at_ms = array("Q", random.randbytes(8 * self.size)), now_ms()
             entries = [_RESULT % (k % self.population, k % 97, k, at_ms) for k in keys]
             body = entries[0] if self.size == 1 else b'{"entries":[%b]}' % b",".join(entries)
             return http("POST", f"/v1/boards/{self.board}/entries", body)
 
         return iter(request, None)
-
-
-def member_reads(path: str, population: int, seed: int = 1) -> list[bytes]:
-    """Return reads of random members, whose names replace the `{}` in `path`."""
-    random = Random(seed)
-    names = (member(random.randrange(population)) for _ in range(READS))
-    return [http("GET", path.format(name)) for name in names]
 
 
 def placed_at(place: int, population: int) -> int:

@@ -19,9 +19,7 @@ class Scale:
     seconds: float  # the time unit of all rounds
     population: int
     mix_population: int  # of the groups that send the game's mix
-    final_rows: int  # finals: of the larger list
-    compare_with: Path | None = None  # a checkout of another version
-    backlog: int | None = None  # catch-up: this many results, on this version alone
+    compare_with: Path | None = None  # shards: a checkout of another version
     regions: int = 1  # game
     shards: int = 1  # game, small-writes and shards
     cluster: bool = False  # likewise: each region has a Redis Cluster of three primaries
@@ -44,14 +42,12 @@ class Scale:
     layout: str | None = None  # boards: the one to run; None for all
 
 
-FULL = Scale(seconds=2.0, population=1_000_000, mix_population=200_000, final_rows=10_000_000)
+FULL = Scale(seconds=2.0, population=1_000_000, mix_population=200_000)
 QUICK = Scale(
     seconds=0.7,
     population=100_000,
     mix_population=100_000,
-    final_rows=500_000,
     design_players=1_000_000,
     boards=(10, 100),
     days=2,
 )
-DAILY = Scale(seconds=0.3, population=50_000, mix_population=50_000, final_rows=100_000)

@@ -64,9 +64,9 @@ def first_score(player: int) -> int:
     return 1 + player * SCORE_STEP % SCORES
 
 
-def match_results(players: int, seed: int, size: int = BATCH, **options: Any) -> Load:
-    """Return an endless load of results; `options` are fields of `requests.Results`."""
-    results = requests.Results(BOARD, size, players, seed, **options)
+def match_results(players: int, seed: int, size: int = BATCH) -> Load:
+    """Return an endless load of results, `size` per request."""
+    results = requests.Results(BOARD, size, players, seed)
     return Load(results.requests, (), CONNECTIONS[size], again=False, tolerates_busy=True)
 
 
@@ -220,13 +220,12 @@ def _kill_agents(ring: LocalRing) -> None:
             ring.kill(name)
 
 
-async def populate(ring: LocalRing, players: int, keys: int, at_ms: int | None = None) -> None:
+async def populate(ring: LocalRing, players: int, keys: int) -> None:
     """Restart the agents with a score for every player in every window, and with stored keys.
 
     Player n is written by agent n modulo the number of agents, and replicated to the others.
-    The scores are dated `at_ms`, or else now.
     """
-    agents, at_ms = [*ring.agents.values()], at_ms or requests.now_ms()
+    agents, at_ms = [*ring.agents.values()], requests.now_ms()
     await asyncio.gather(*map(ring.stop, ring.agents))
     for home, agent in enumerate(agents):
         own = range(home, players, len(agents))

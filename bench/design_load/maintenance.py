@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -17,27 +18,51 @@ from math import isfinite
 from operator import itemgetter
 from pathlib import Path
 
-from agent.crdt.cell import Row
+from agent.crdt.cell import Row, row_of
+from agent.crdt.slot import Kind, slot_of_replica
+from agent.entry import rfc3339
 from agent.scheduling.background_loop import is_set_within
-from bench import finals, requests, workload
-from bench.background import Intervals
+from bench import requests, workload
 from bench.design_load import shares
 from bench.design_load.large_shard import DEFINITION, SETTINGS, shard_rows
 from bench.figures import Aim, Figure
+from bench.filling import state_in
 from bench.mix import Mix, Played, play, pooled
 from bench.rig import Rig
 from bench.shard_calls import ShardCalls, token_of
 from bench.systems import target_of
 from bench.usage import resident_bytes_of
-from bench.workload import AGENT, MIB, START_S, call
+from bench.workload import AGENT, MIB, START_S, call, first_score
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from cluster.process_plan import calls_per_s
 
-TOURNAMENT = "tournament"
+BOARD, TOURNAMENT = "cup", "tournament"
+WINDOW = "season:0"  # of both boards
+HOUR_MS = 3_600_000
 POLL_S = 0.25
 ERASURES = 10  # in a round of ten minutes
 SMALL_WINDOW_S = 15
+
+
+class Intervals(dict[str, tuple[float, float]]):
+    """By name, when each piece of work began and ended, in `time.monotonic`."""
+
+    @contextmanager
+    def timing(self, name: str) -> Iterator[None]:
+        """Record the interval of this context."""
+        began_s = time.monotonic()
+        yield
+        self[name] = began_s, time.monotonic()
+
+    def figures(self, played: Played, load: str) -> Iterator[Figure]:
+        """Yield each interval's duration, and the p99 of each kind of request that it has."""
+        for name, (first_s, last_s) in self.items():
+            part = played.between(first_s, last_s)
+            note = f"{load}, {part.failures} failed"
+            yield Figure(f"{name}, duration", "s", (last_s - first_s,), note=note)
+            for kind in filter(part.samples.get, part.samples):
+                yield part.p99(f"{name}, p99 of {kind}", kind)
 
 
 @dataclass(slots=True)
@@ -82,7 +107,7 @@ class _Round:
             await _until(self._url_of(0), "purged")
 
     async def _close(self, board: str) -> None:
-        await workload.define(self.agent, board, finals.definition_of(self.end_ms, grace="0s"))
+        await workload.define(self.agent, board, _definition_of(self.end_ms, grace="0s"))
 
     async def _is_certified(self, board: str) -> bool:
         return bool((await call(f"{self.agent.url}/v1/finals?board={board}"))["finals"])
@@ -90,12 +115,12 @@ class _Round:
     async def _certify_large(self) -> None:
         pid, stage = workload.pid_of(self.agent), "sorting"
         before_bytes, began_s = resident_bytes_of(pid), time.monotonic()
-        await self._close(finals.BOARD)
-        while not await self._is_certified(finals.BOARD):
+        await self._close(BOARD)
+        while not await self._is_certified(BOARD):
             polled_s = time.monotonic()
             await asyncio.sleep(POLL_S)
             for each in (await call(f"{self.agent.url}/v1/ring"))["finals"]["working"]:
-                stage = each["progress"]["stage"] if each["board"] == finals.BOARD else stage
+                stage = each["progress"]["stage"] if each["board"] == BOARD else stage
             self.added_bytes = max(self.added_bytes, resident_bytes_of(pid) - before_bytes)
             self.stages_s[stage] += time.monotonic() - polled_s
         self.intervals["certification"] = began_s, time.monotonic()
@@ -104,22 +129,41 @@ class _Round:
         await asyncio.sleep(10 * POLL_S)
         with self.intervals.timing(TOURNAMENT):
             await self._close(TOURNAMENT)
-            await finals.until_certified(self.agent, TOURNAMENT)
+            url = f"{self.agent.url}/v1/finals?board={TOURNAMENT}"
+            await workload.poll(url, itemgetter("finals"), POLL_S, 2 * START_S)
 
 
 async def _until(url: str, flag: str) -> None:
     await workload.poll(url, itemgetter(flag), POLL_S)
 
 
+def _definition_of(end_ms: int, **options: str) -> dict[str, object]:
+    """A board whose only window has lasted an hour."""
+    bounds = {"start": rfc3339(end_ms - HOUR_MS), "end": rfc3339(end_ms)}
+    return {"rule": "sum", "windows": [{"name": WINDOW, **bounds, **options}]}
+
+
+def _score_rows(members: int, database: Path, owns: workload.Owns) -> Iterator[Row]:
+    """Yield a score for each member of `BOARD`. Many of them are tied."""
+    state = state_in(database)
+    board, slot = state.catalog.board(BOARD), slot_of_replica(Kind.UP, state.inc)
+    place = board.place(board.resolve(WINDOW, requests.now_ms()))
+    for number in range(members):
+        name = requests.member(number).encode()
+        if owns(name):
+            score, at_ms = first_score(number), place.window.start_ms + number % HOUR_MS
+            yield row_of((place.space, name, slot, score, at_ms, b"", state.inc, state.seq + 1))
+
+
 def _rows(players: int, database: Path, owns: workload.Owns) -> Iterator[Row]:
     yield from shard_rows(players, 0, 1, time.time_ns() // 1_000_000, database, owns)
-    yield from finals.score_rows([finals.WINDOW], players, database, owns)
+    yield from _score_rows(players, database, owns)
 
 
 async def _filled(rig: Rig, players: int, end_ms: int) -> LocalRing:
     ring = await workload.start_ring(rig, (AGENT,), DEFINITION, SETTINGS)
-    for board in (finals.BOARD, TOURNAMENT):
-        await workload.define(ring[AGENT], board, finals.definition_of(end_ms, grace="1d"))
+    for board in (BOARD, TOURNAMENT):
+        await workload.define(ring[AGENT], board, _definition_of(end_ms, grace="1d"))
     await workload.write(ring[AGENT], {"member": "a", "add": 1, "at": end_ms - 1}, TOURNAMENT)
     await workload.fill_shards(ring, AGENT, partial(_rows, players))
     return ring
@@ -128,7 +172,7 @@ async def _filled(rig: Rig, players: int, end_ms: int) -> LocalRing:
 async def maintenance(rig: Rig) -> AsyncIterator[Figure]:
     """Measure latencies during each kind of work, and how long certification takes."""
     players, seconds = rig.scale.design_players // shares.SHARDS, 2 * shares.long_s(rig.scale)
-    end_ms = time.time_ns() // 1_000_000 - finals.HOUR_MS
+    end_ms = time.time_ns() // 1_000_000 - HOUR_MS
     rate = rig.scale.rate or (shares.TRAFFIC.local + shares.TRAFFIC.remote) / shares.SHARDS
     per_s = calls_per_s(shares.TRAFFIC.local, shares.SHARDS, shares.RECEIVERS) / shares.SHARDS
     ring = await _filled(rig, players, end_ms)
@@ -145,7 +189,9 @@ async def maintenance(rig: Rig) -> AsyncIterator[Figure]:
     mix = Mix(targets, players // 2, rate, START_S, stop_file, has_reads=False, calls=calls)
     clients, ended = rig.clients(), asyncio.Event()
     await clients.run(pooled, ())  # start its process
-    await finals.start_closing(ring)
+    # By default, an agent closes no window in its first ten minutes.
+    ring.change(agent.name, "keeping", "clock_settle_s", 1.0)
+    await ring.start(agent.name, START_S)
     async with asyncio.timeout(START_S), asyncio.TaskGroup() as tasks:
         rig.callback(stop_file.touch)
         playing = tasks.create_task(clients.run(play, mix))

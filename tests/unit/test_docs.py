@@ -262,7 +262,7 @@ CHECKS = [
     ("docs/reference/boards.md", tie_budget, "4,095", "4,094"),
     ("docs/guides/boards.md", board_names, "`latest`", "`newest`"),
     ("docs/decide-before-launch.md", fixed_options, "`reset_hour`", "`grace`"),
-    ("bench/README.md", groups, "`background`", "`backdrop`"),
+    ("bench/README.md", groups, "`footprint`", "`fingerprint`"),
     ("CONTRIBUTING.md", places, "`SetBan`", "`MakeBan`"),
 ]
 

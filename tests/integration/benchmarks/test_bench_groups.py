@@ -16,7 +16,7 @@ from bench.postgres import find_programs
 from bench.workload import CHECKOUT
 
 SMALLEST = (
-    "--players 1000 --rows 1000 --seconds 0.05 --sustain 0.3 --search-rounds 1 --turns 1"
+    "--players 1000 --seconds 0.05 --sustain 0.3 --search-rounds 1 --turns 1"
     " --workers 1 --boards 2,3 --days 1"
 )
 LOW_RATE = "--rate 20"
@@ -27,8 +27,7 @@ OWN_OPTIONS = {  # in place of LOW_RATE
     "failover-busy": f"{LOW_RATE} --seconds 0.2",
 }
 NEED_NODE = {"game", "calls", "overload"}
-NEED_POSTGRES = {"game", "match", "readers"}  # without it, they would omit their baseline
-WAIT_FOR_A_FLUSH = {"background", "backups"}
+NEED_POSTGRES = {"game", "match"}  # without it, they would omit their baseline
 
 # The command, except that latency decides nothing: a search must find a rate on a busy machine too.
 PATIENT_COMMAND = """
@@ -38,14 +37,6 @@ from bench import __main__, game_process, mix
 mix.Played.holds = property(lambda played: not played.failures)
 game_process.BACKLOG_S_MAX = 600
 sys.exit(__main__.main())
-"""
-# A busy agent flushes every four minutes, and retries a backup after one. Neither is a setting.
-SHORT_TIMERS = """
-from agent.backups import schedule
-from agent.store import async_store
-
-async_store.FLUSH_CHECKS_MAX = 10
-schedule.RETRY_S = 2.0
 """
 
 
@@ -72,9 +63,6 @@ def test_group_succeeds_and_reports_its_figures(
         pytest.skip("node is not installed")
     if group in NEED_POSTGRES and not find_programs():
         pytest.skip("PostgreSQL is not installed")
-    if group in WAIT_FOR_A_FLUSH:
-        (tmp_path / "sitecustomize.py").write_text(SHORT_TIMERS)
-        monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     if group == "design-load":  # a lone shard delays each new board by twice this time
         monkeypatch.delenv("TALLYRING_API_SHARD_READ_S")
     options = f"{SMALLEST} {OWN_OPTIONS.get(group, LOW_RATE)}".split()
