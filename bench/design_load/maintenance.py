@@ -107,7 +107,9 @@ class _Round:
             await _until(self._url_of(0), "purged")
 
     async def _close(self, board: str) -> None:
-        await workload.define(self.agent, board, _definition_of(self.end_ms, grace="0s"))
+        """Remove the grace period. That is a loss, so a PUT would be rejected."""
+        definition = _definition_of(self.end_ms, grace="0s")
+        await call(f"{self.agent.url}/v1/boards/{board}", "PATCH", definition)
 
     async def _is_certified(self, board: str) -> bool:
         return bool((await call(f"{self.agent.url}/v1/finals?board={board}"))["finals"])
