@@ -53,7 +53,7 @@ class Season:
     async def define(self, url: str, seconds: float) -> None:
         """Define the board. Its windows end with the run, so that the ring becomes quiet."""
         every_s, start_s = max(WINDOW_S_MIN, ceil(seconds / WINDOWS_MAX)), int(time.time())
-        self.end_s = start_s + every_s * max(1, seconds // every_s)
+        self.end_s = start_s + every_s * max(2, seconds // every_s)
         bounds = {"start": rfc3339(start_s * 1000), "end": rfc3339(int(self.end_s * 1000))}
         window = {"name": "season:round", "every": f"{every_s}s", "grace": "0s", **bounds}
         body = {"rule": "sum", "windows": [window], "groups": [LEAGUE]}
