@@ -20,6 +20,7 @@ from cluster.tables.layout import Layout
 
 _DIGITS_MAX = 15  # a spreadsheet rounds longer numbers
 _CORRUPT = (BadZipFile, zlib.error, LookupError, SyntaxError, TypeError, ValueError)
+_ESCAPE = re.compile("_x[0-9A-F]{4}_")  # of a control character, which openpyxl does not decode
 _Rows = Iterator[tuple[int, list[Any]]]  # each with its number
 
 
@@ -64,6 +65,7 @@ def _filled_rows(path: Path, sheet: str | None, stack: ExitStack) -> _Rows:
         book = _open(path, stack, data_only=False)
         title = _select_sheet(book, sheet)
         no_results = (None, 0) if _awaits_calculation(path) else (None,)
+        _reject_lost_text(path)
         # openpyxl returns either formulas or their results. Most sheets need no second pass.
         results: Iterator[tuple[int, Any]] | None = None
         for number, row in _rows(book[title]):
@@ -115,6 +117,14 @@ def _awaits_calculation(path: Path) -> bool:
         return re.search(rb'fullCalcOnLoad="(1|true)"', part.read(2**20)) is not None
 
 
+def _reject_lost_text(path: Path) -> None:
+    """The library deletes `x005F_` from every text, although it is an escape only in some."""
+    with ZipFile(path) as archive:
+        parts = (name for name in archive.namelist() if "sharedstrings" in name.lower())
+        if any(b"x005F_" in archive.read(name) for name in parts):
+            raise InputError("has a text such as 'x005F_' that cannot be read; save it as CSV")
+
+
 def _value(source: Any, cell: Any, no_results: tuple[int | None, ...]) -> Any:
     """The value of `cell`, which is the stored result if `source` is a formula."""
     value = cell.value
@@ -124,6 +134,8 @@ def _value(source: Any, cell: Any, no_results: tuple[int | None, ...]) -> Any:
         return Unusable("has a formula without a stored value; save the file in a spreadsheet")
     if isinstance(value, int | float) and abs(value) >= 10**_DIGITS_MAX:
         return Unusable("has a long number that the spreadsheet may have rounded; enter it as text")
+    if isinstance(value, str) and _ESCAPE.search(value):
+        return Unusable(f"{value!r:.60} may contain a control character; save the sheet as CSV")
     if isinstance(value, float) and value.is_integer():
         return int(value)
     if isinstance(value, date | time | timedelta):

@@ -2,6 +2,7 @@
 
 from datetime import date, datetime, time, timedelta
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 from openpyxl import Workbook
@@ -34,11 +35,24 @@ def test_values_are_exact_below_a_title(tmp_path):
 
 @pytest.mark.parametrize(
     ("row", "cause"),
-    [([1.234567890123456e18, 1], "rounded"), (["a", "#REF!"], "#REF!"), (["a", "=1"], "formula")],
+    [
+        ([1.234567890123456e18, 1], "rounded"),
+        (["a", "#REF!"], "#REF!"),
+        (["a", "=1"], "formula"),
+        (["ann_x000D_", 1], "control character"),
+    ],
 )
 def test_cells_without_an_exact_value_are_rejected(tmp_path, row, cause):
     with pytest.raises(InputError, match=f"in:2: .*{cause}"):
         read(tmp_path, [HEADER, row])
+
+
+def test_text_that_the_library_would_shorten_is_rejected(tmp_path):
+    with ZipFile(CALC) as source, ZipFile(tmp_path / "in", "w") as edited:
+        for name in source.namelist():
+            edited.writestr(name, source.read(name).replace(b">idle<", b">ax005F_b<"))
+    with pytest.raises(InputError, match="x005F_"):
+        list(Table(tmp_path / "in", FIELDS, Conventions(sheet="Points")).records)
 
 
 @pytest.mark.parametrize(
