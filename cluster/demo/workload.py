@@ -130,7 +130,9 @@ class OwnInput:
         self.boards: dict[str, BoardSpec] = {}
         chosen = {name: value for name, value in options.items() if value is not None}
         defaults: dict[str, Any] = {"spaces": "keep", "quotes": "csv", "apostrophes": "remove"}
-        conventions = Conventions(decimal_mark, date_order, **(defaults | chosen))
+        conventions = Conventions(
+            decimal_mark=decimal_mark, date_order=date_order, **(defaults | chosen)
+        )
         with rereadable(path) as (file, name):
             table = Table(file, _FIELDS, conventions, name)
             for record in table.records:

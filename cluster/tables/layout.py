@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from dataclasses import dataclass
 
 
-class Layout(NamedTuple):
+@dataclass(frozen=True, kw_only=True)
+class Layout:
     """Decides between two plausible readings of a file's rows, which are otherwise rejected.
 
     quotes: `csv` or `literal`.

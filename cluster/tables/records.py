@@ -153,9 +153,6 @@ class Records:
         unread = [*self.unread]
         return next((unread[index] for index in Field((header,)).matches(unread)), None)
 
-    def _error(self, line: int, cause: str, answers: Sequence[str] = ()) -> InputError:
-        return InputError(f"{self.name}:{line}: {cause}", answers)
-
     def _read(self, stack: ExitStack) -> Iterator[Record]:
         self.is_workbook = workbook.is_workbook(self.path)
         if self.is_workbook:

@@ -25,23 +25,15 @@ from cluster.tables.text import APOSTROPHES, is_enclosed, read_backslashes, trim
 from cluster.tables.times import COMPACT_HOUR, compact_hour, time_readings, unix_ms
 
 
-@dataclass(frozen=True, slots=True)
-class Conventions:
-    """How to read ambiguous values; None leaves a choice open."""
+@dataclass(frozen=True, kw_only=True)
+class Conventions(Layout):
+    """Also says how to read ambiguous values; None leaves a choice open."""
 
     decimal_mark: str | None = None
     date_order: str | None = None
     zone: tzinfo | None = UTC
-    spaces: str | None = None
     durations: bool = False
-    quotes: str | None = None
     apostrophes: str | None = None
-    uneven_rows: bool = False
-    json_key: str | None = None
-    header: str | None = None
-    keys: str | None = None
-    sheet: str | None = None
-    incomplete: bool = False
     backslashes: str | None = None
 
 
@@ -60,8 +52,7 @@ class Table:
         name: str = "",
         reader: Callable[[Path, Mapping[str, Field], Layout, str], Records] = Records,
     ) -> None:
-        layout = Layout(*(getattr(conventions, option) for option in Layout._fields))
-        self.records = reader(path, fields, layout, name)
+        self.records = reader(path, fields, conventions, name)
         self._read_number = partial(number_readings, durations=conventions.durations)
         self._conventions = conventions
         self._evidence: dict[str, set[frozenset[str]]] = {}

@@ -157,22 +157,9 @@ class FileOptions:
 
     def conventions(self, definition: Definition) -> Conventions:
         """How to read ambiguous cells."""
-        return Conventions(
-            self.decimal_mark,
-            self.date_order,
-            self._zone(definition),
-            self.spaces,
-            self.durations,
-            self.quotes,
-            self.apostrophes,
-            self.uneven_rows,
-            self.json_key,
-            self.header,
-            self.keys,
-            self.sheet,
-            self.incomplete,
-            self.backslashes,
-        )
+        names = vars(Conventions()).keys() - {"zone"}
+        chosen = {name: getattr(self, name) for name in names}
+        return Conventions(**chosen, zone=self._zone(definition))
 
     def fields(self, validator: Validator) -> dict[str, Field]:
         """The columns to read. A value that another option supplies has none."""

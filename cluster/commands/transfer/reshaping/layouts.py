@@ -71,7 +71,7 @@ class ShapedRecords(Records):
     def _check_member_is_no_column(self, member: str, record: Record) -> None:
         if not self._has_cells and (column := self.unread_column(member)):
             cause = f"--member gives all rows one member, but {column!r} is a column"
-            raise self._error(record.line, f"{cause}; select it with --member-column")
+            raise InputError(f"{self.name}:{record.line}: {cause}; select it with --member-column")
         self._has_cells = True
 
     def _cells_of(self, record: Record) -> Iterator[Record]:
