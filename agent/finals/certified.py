@@ -1,4 +1,17 @@
-"""Tracks shard 0's certified windows: their current lists, conflicts and the marks that follow."""
+"""The certifier's index of certified windows, and the two marks that can follow a certificate.
+
+Invariant: the index holds only what follows from the stored certificates and lists. The certifier
+updates a window's entry whenever it examines that window, and a restart rebuilds the index.
+
+For example, `eu` and `us` certify a week while `ap` is unreachable:
+
+- If a deadline or an override excluded `ap`, the week must not expire before every shard has
+  received the entries of `ap`. Shard 0 then writes a *return mark*.
+- If nothing excluded `ap`, because the others did not know of it, and it turns out to have entries
+  in that week, shard 0 writes an *omission mark*. The window then has a conflict.
+
+agent/boards/finals/protocol.py has the formats of both marks.
+"""
 
 from __future__ import annotations
 
@@ -21,27 +34,33 @@ from agent.store.reads import Snapshot
 
 
 class CertifiedWindows:
-    """What the certifier has last seen of the windows with certificates.
+    """The certified windows, by space, as the certifier last examined them.
 
     Attributes:
-        current: the current lists of the windows that have not expired.
-        in_review: the held windows.
+        current: the list that is served, of each window that has not expired.
+        conflicts: the windows with a conflict that still needs an operator.
+        in_review: the windows that are held for review.
     """
 
     def __init__(self, log: FilteringBoundLogger) -> None:
         self._log = log
         self.current: dict[bytes, StoredList] = {}
-        self._excluding: dict[bytes, int] = {}  # the versions that await a return
+        self._excluding: dict[bytes, int] = {}  # the version that still needs a return mark
         self.conflicts: set[bytes] = set()
         self.in_review: set[bytes] = set()
 
     def note(self, space: bytes, final: Final, stored: Collection[bytes], state: State) -> bool:
-        """Record a window's certificates, given its stored hashes; returns whether that is news."""
+        """Update a window's entry, and return whether anything but its conflict has changed.
+
+        Args:
+            stored: the hashes of the window's lists that this agent has on disk.
+        """
         before = self._record_of(space)
-        current, is_kept = final.in_force, gets_final(space, state)
-        if is_kept and current is not None and current.hash in stored:
+        current = final.in_force
+        is_retained = gets_final(space, state)
+        if is_retained and current is not None and current.hash in stored:
             self.current[space] = StoredList(space, current.hash, current.members)
-        if is_kept and final.certified_by(()) and awaits_return(final, state):
+        if is_retained and final.certified_by(()) and awaits_return(final, state):
             self._excluding[space] = final.version
         else:
             self._excluding.pop(space, None)
@@ -60,13 +79,13 @@ class CertifiedWindows:
         return self.current.get(space), self._excluding.get(space), space in self.in_review
 
     def is_known(self, space: bytes) -> bool:
-        """Whether anything is recorded that belongs in a report or a mark."""
+        """Whether the window has a current list, needs a return mark, or is held."""
         return self._record_of(space) != (None, None, False)
 
     def return_marks(
         self, spaces: Iterable[bytes], reports: Sequence[BoardReport], now_ms: int
     ) -> list[tuple[Key, Value]]:
-        """The marks of a board's versions whose excluded agents have returned in every shard."""
+        """The return marks that are due, given the other shards' reports on one board."""
         return [
             return_cell(space, self._excluding[space], now_ms)
             for space in spaces
@@ -77,7 +96,7 @@ class CertifiedWindows:
 def omission_marks(
     snapshot: Snapshot, late: Sequence[tuple[bytes, LateCount]]
 ) -> list[tuple[Key, Value]]:
-    """The marks of the agents that a certificate omits and that turn out to have entries."""
+    """The omission marks that are due, given each window's entries that its list lacks."""
     marks = []
     for space, count in late:
         final = final_in(snapshot, space)

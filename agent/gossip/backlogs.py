@@ -1,7 +1,15 @@
-"""Tracks whether this agent has caught up with its peers since it last could not store rows.
+"""Decides when an agent that could not store its peers' writes has caught up with them.
 
-That is after a start or a pause, or after its disk rejected writes. A partition starts no wait,
-because all regions would then be behind each other at once when it heals.
+Invariant: after a start, a pause or a period in which its disk rejected writes, an agent marks
+its ranks as stale until it has read each peer's log, or until further waiting would not help.
+
+A busy peer's log grows while it is read, so it is read in *passes*. A pass ends at the row that was
+the newest when it began. For example, `us` has 100,000 unread rows, and writes 8,000 more during
+that first pass. The second pass is shorter, so the agent is catching up, and keeps waiting. If `us`
+writes another 8,000 during the second pass, the backlog no longer shrinks, and the wait ends.
+
+A network partition starts no wait. When it heals, every region would otherwise have stale ranks at
+the same time, and clients would have none to prefer.
 """
 
 from __future__ import annotations
@@ -17,7 +25,7 @@ from agent.replica.exchange import Chunk
 
 
 class _Pass(NamedTuple):
-    """One pass through a peer's log: where it ends, its length, and how far it has come."""
+    """A pass through a peer's log: its last position, its length, and the position reached."""
 
     end_lsn: int
     length: float
@@ -25,10 +33,10 @@ class _Pass(NamedTuple):
 
 
 class Backlogs:
-    """Waits for each peer's log to be read to its head.
+    """The state of one wait, which always ends.
 
-    The wait always ends. A pass reads what a peer had when it began, and another follows only if it
-    is shorter. A peer is not awaited if calls to it fail, or once no awaited log has advanced for
+    A peer is no longer awaited once its log is read or its backlog has stopped shrinking, or if
+    calls to it fail before its first reply. The whole wait ends if no awaited log has advanced for
     `patience_s`.
     """
 
@@ -58,22 +66,27 @@ class Backlogs:
         if read_lsn > before_lsn:
             self._advanced_s = asyncio.get_running_loop().time()
         newest_lsn = max(chunk.to, chunk.newest)
-        left = newest_lsn - read_lsn
-        if left <= 0 or (read_lsn >= end_lsn and left > SHORTER * length):
+        unread = newest_lsn - read_lsn
+        has_pass_ended = read_lsn >= end_lsn
+        if unread <= 0 or (has_pass_ended and unread > SHORTER * length):
             self._finished.add(peer)
-        elif read_lsn >= end_lsn:
-            end_lsn, length = newest_lsn, left
+        elif has_pass_ended:
+            end_lsn, length = newest_lsn, unread
         self._passes[peer] = _Pass(end_lsn, length, read_lsn)
 
     def remain(self, links: Mapping[str, PeerConnection | None]) -> bool:
         """Whether the wait continues, given the connection to each peer, by name."""
         now_s = asyncio.get_running_loop().time()
         self._advanced_s = self._advanced_s or now_s
-        self._has_ended |= now_s - self._advanced_s > self._patience_s or all(
-            name in self._finished or (name not in self._passes and self._is_failing(link))
-            for name, link in links.items()
-        )
+        is_stalled = now_s - self._advanced_s > self._patience_s
+        if is_stalled or not any(self._is_awaited(name, link) for name, link in links.items()):
+            self._has_ended = True
         return not self._has_ended
+
+    def _is_awaited(self, peer: str, link: PeerConnection | None) -> bool:
+        if peer in self._finished:
+            return False
+        return peer in self._passes or not self._is_failing(link)
 
     def _is_failing(self, link: PeerConnection | None) -> bool:
         """Whether calls fail at the peer or in the network; local errors have no code."""

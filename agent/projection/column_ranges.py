@@ -1,8 +1,14 @@
-"""Finds windows in which a column's total is outside its declared range.
+"""Raises an alarm while a column's total is outside its declared range.
 
-Each region checks ranges against the entries that it has, so concurrent writes and retractions can
-exceed them. One such member per window is remembered. When it is back in range, and after a
-restart, the sorted set is scanned for another.
+Invariant: a window is in `exceeded` from the projection of such a total until a complete scan of
+its sorted set has found none.
+
+Each region checks a write only against the entries that it has. For example, a member has 90
+`goals` of at most 100, and two regions each accept 8 more. The total becomes 106. A score packs all
+columns into one integer, so a column far outside its range would overflow into the preceding one.
+
+Only one such member per window is remembered, to bound memory. When it is back in range, the sorted
+set is scanned for another, a page at a time. So is every set after a restart.
 """
 
 from __future__ import annotations
@@ -33,7 +39,7 @@ class ColumnRanges:
             self._cursors[window.id] = 0
 
     def observe(self, window: MaterialisedWindow, pairs: Sequence[bytes]) -> None:
-        """Check scores that are being written; composites and members alternate."""
+        """Check scores that are being written. `pairs` is as in ZADD: score, member, and so on."""
         if window.board_window.definition.score_format.guard_bits:
             rows = zip(pairs[1::2], map(int, pairs[::2]), strict=True)
             self._find(window, rows, window.board_window.encoding.b)
@@ -60,7 +66,7 @@ class ColumnRanges:
     ) -> None:
         """Advance the checks of the windows that have waited longest."""
         for id_ in list(islice(self._cursors, WINDOWS_PER_CHECK)):
-            self._cursors[id_] = self._cursors.pop(id_)
+            self._cursors[id_] = self._cursors.pop(id_)  # move it to the end of the queue
             window = find(id_)
             if window is None or not window.board_window.definition.score_format.guard_bits:
                 self.forget(id_)
@@ -70,29 +76,30 @@ class ColumnRanges:
                 await self._check_window(client, window)
 
     async def _check_window(self, client: RankClient, window: MaterialisedWindow) -> None:
-        b = window.board_window.encoding.in_redis(wide=window.wide).b
+        tie_bits = window.board_window.encoding.in_redis(wide=window.wide).b
         if window.id in self.exceeded:
             member, _ = self.exceeded[window.id]
             composite = await client.command("ZSCORE", window.key, member)
-            if composite is not None and self._find(window, [(member, composite)], b):
+            if composite is not None and self._find(window, [(member, composite)], tie_bits):
                 return
         cursor, page = await client.command(
             "ZSCAN", window.key, self._cursors[window.id], "COUNT", MEMBERS_PER_CHECK
         )
-        if self._find(window, page, b):
+        if self._find(window, page, tie_bits):
             return
         self._cursors[window.id] = int(cursor)
         if not int(cursor):
             self.forget(window.id)
 
     def _find(
-        self, window: MaterialisedWindow, rows: Iterable[tuple[bytes, float]], b: int
+        self, window: MaterialisedWindow, rows: Iterable[tuple[bytes, float]], tie_bits: int
     ) -> bool:
         """Remember the first member that is out of range; return whether there is one."""
         score_format = window.board_window.definition.score_format
         for member, composite in rows:
-            column = score_format.column_out_of_range(int(composite) >> b)
+            column = score_format.column_out_of_range(int(composite) >> tie_bits)
             if column is not None:
-                self.exceeded[window.id], self._cursors[window.id] = (member, column), 0
+                self.exceeded[window.id] = member, column
+                self._cursors[window.id] = 0
                 return True
         return False

@@ -1,4 +1,15 @@
-"""Checks the final standings that each region serves, after every step of a sharded run."""
+"""Checks the final standings that each region serves, after every step of a sharded run.
+
+Invariant: a version that a region has served never disappears or changes, except for erased names.
+It equals the oracle's standings, without the agents that a deadline or an override excluded. A list
+is replaced without a conflict only by a later version whose makers knew of it.
+
+For example, during a partition the operators of `eu` and `us` each certify version 1 without the
+other region. If the two lists differ, each region must show a conflict once it has both. The
+conflict may end only with version 2. Showing none, or one between equal lists, is a failure.
+
+Shard 0 must also be the first to let a window expire, and only after all regions have certified it.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +36,9 @@ Version = tuple[int, bytes]
 class _Served:
     """What one region has served of a window.
 
-    readable: the versions whose rows it had, each with the database that was last checked.
-    conflict: the certificates of the list at which it last showed one.
+    versions: all that it has served.
+    readable: for each version whose rows it has had, the list's file as it was last checked.
+    conflict: the certificates of the current list when the region last showed a conflict.
     """
 
     versions: set[Version] = field(default_factory=set)
@@ -38,10 +50,11 @@ class _Served:
 class _Window:
     """What has happened to a window in any region.
 
-    copies: by hash, the rows as they were merged.
-    overrides: by version, whom each one excluded and the hashes that its operator saw.
-    informed: by certificate, the hashes that its agents knew when they made it. Both sides of a
-        partition can certify the same list as the same version.
+    copies: by hash, the rows of each list when it was made.
+    overrides: by version, the agents that each override excluded, and the hashes of the lists that
+        its operator could see.
+    informed: by certificate, the hashes of the lists that its agents had served before making it.
+        The key is not the version, because both sides of a partition can certify the same one.
     """
 
     copies: dict[bytes, list[FinalRow]] = field(default_factory=dict)
@@ -59,18 +72,18 @@ def end_ms(space: bytes) -> int:
 
 
 class Judge:
-    """Remembers what was served, and finds where it changes."""
+    """Checks the invariant. `seen` counts the cases that occurred, to show a run's coverage."""
 
     def __init__(self, ring: ShardedRing, oracle: Oracle, seen: Counter[str]) -> None:
         self._ring, self._oracle, self._seen = ring, oracle, seen
         self._windows: defaultdict[bytes, _Window] = defaultdict(_Window)
 
     def copied(self, copy: CopyStandings, hash_: bytes, rows: list[FinalRow]) -> None:
-        """Note the rows of a new list."""
+        """Record the rows of a new list."""
         self._windows[copy.window.space].copies.setdefault(hash_, rows)
 
     def overridden(self, space: bytes, version: int, without: set[str], final: Final) -> None:
-        """Note an override, and what its operator saw."""
+        """Record an override, and the lists that its operator could see."""
         self._windows[space].overrides[version].append((without, {*final.hashes}))
 
     def has_expired(self, space: bytes) -> bool:
@@ -78,11 +91,14 @@ class Judge:
         return self._windows[space].has_expired
 
     def problems(self, node: Node, own: list[Row]) -> Iterator[str]:
-        """What is wrong after a node has changed. `own` are the rows that it has written."""
+        """Yield the violations after a node has changed. `own` are the rows that it has written."""
+        # A mark `g` names the newest hour that the node has let expire.
         marks = (row.body for row in own if row.slot[:1] == b"g" and row.member.endswith(b"hour"))
         collected = max(marks, default=b"").decode()
         for space in sorted(self._oracle.results):
-            name, window, problems = plain.split(space)[1], self._windows[space], list[str]()
+            name = plain.split(space)[1]
+            window = self._windows[space]
+            problems: list[str] = []
             if not node.shard and end_ms(space) <= self._ring.now_ms:
                 final = final_in(node.disk.snapshot(), space)
                 problems += self._served_problems(node, space, final)
@@ -92,6 +108,7 @@ class Judge:
             yield from (f"{node}: {name}: {problem}" for problem in problems)
 
     def _served_problems(self, node: Node, space: bytes, final: Final) -> Iterator[str]:
+        """Check that no version has disappeared or changed, and check the new certificates."""
         window = self._windows[space]
         served = window.served[node.region]
         for number, _ in sorted(served.versions - {each[:2] for each in final.lists}):
@@ -159,6 +176,7 @@ class Judge:
         return is_due and self._oracle.has_deadline and len(regions) == 1
 
     def _conflict_problems(self, window: _Window, served: _Served, final: Final) -> Iterator[str]:
+        """Check that a conflict is shown exactly while the current list ignores another."""
         if (current := final.in_force) is None:
             return
         others = [each for each in final.lists if each.hash != current.hash]
