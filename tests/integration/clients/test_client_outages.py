@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest_asyncio
 from aiohttp import web
@@ -12,6 +13,7 @@ from agent.store.manual_clock import ManualClock
 from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.api_rig import now_ms, running_api
 from tests.integration.fixtures.client_scripts import both_languages, run_steps
+from tests.waiting import eventually
 
 pytestmark = both_languages
 DAY_MS = 86_400_000
@@ -97,10 +99,16 @@ async def test_entries_that_may_have_counted_are_kept_and_not_resent(agent, lang
     outbox, repeated = tmp_path / "outbox", add("cy", key="order-77", at=now_ms())
     await agent.post("/v1/entries", {"entries": [repeated]})
     async with losing_responses(agent, lambda _entry: True) as urls:
-        steps = ["write", add("ann")], ["send_later", add("bob")], ["flush", 2]
+        steps = ["write", add("ann")], ["flush", 0.5]
         results = await run_steps(language, urls, *steps, outbox=outbox, timeout_s=1)
-    assert results == [True, None, "timeout"]
-    assert await scores(agent) == {"ann": 1, "bob": 1, "cy": 1}
+        assert results == [True, "timeout"]
+        # Bob's entry may wait behind Ann's retries, so stop the client only once it has counted.
+        counted, steps = asyncio.Event(), (["send_later", add("bob")], ["flush", 60])
+        async with asyncio.TaskGroup() as tasks:
+            options = {"outbox": outbox, "timeout_s": 1, "kill_at": counted}
+            tasks.create_task(run_steps(language, urls, *steps, **options))
+            await eventually(partial(scores, agent), equals={"ann": 1, "bob": 1, "cy": 1})
+            counted.set()
     wait_a_day(agent)
     steps = ["send_later", repeated, add("dee")], ["flush"]
     expired = [[member, "key_expired"] for member in ("ann", "bob", "cy")]
