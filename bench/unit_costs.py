@@ -13,7 +13,7 @@ import sys
 from bench.game import CALLER_COST, GAME_RATE, READ_COST, READER_USE, RESULT_COST
 from bench.recovery import REBUILD_COST, REBUILD_REDIS_COST
 from bench.small_writes import COPY_COST
-from cluster.unit_costs import COSTS_FILE
+from cluster.sizing.unit_costs import COSTS_FILE
 
 DESIGN_LOAD_FIGURES = {
     "flush_us": "flush CPU per result of a large shard",

@@ -35,7 +35,7 @@ from bench.usage import resident_bytes_of
 from bench.workload import AGENT, MIB, START_S, call, first_score
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
-from cluster.process_plan import calls_per_s
+from cluster.sizing.process_plan import calls_per_s
 
 BOARD, TOURNAMENT = "cup", "tournament"
 WINDOW = "season:0"  # of both boards

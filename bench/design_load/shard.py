@@ -21,7 +21,7 @@ from bench.rig import Rig
 from bench.shard_calls import ShardCalls, token_of
 from bench.systems import SHARD, VALKEY, note_of, system_of
 from bench.usage import usage_of
-from cluster.process_plan import calls_per_s
+from cluster.sizing.process_plan import calls_per_s
 
 IDLE_TURN = 2  # in multiples of `Scale.seconds`
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bench.scale import DESIGN_PLAYERS, Scale
-from cluster.sizing import Workload, traffic_of
+from cluster.sizing.estimate import Workload, traffic_of
 
 SHARDS, RECEIVERS = 32, 4
 TRAFFIC = traffic_of(Workload(DESIGN_PLAYERS))

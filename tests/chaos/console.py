@@ -17,7 +17,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 
 from agent.errors import first_error
 from agent.host import event_loop
-from cluster.commands.terminal import CommandError, Table, plural, show_table
+from cluster.commands.common.terminal import CommandError, Table, plural, show_table
 from cluster.local_ring.ring import RingError
 from tests.chaos import run as story
 from tests.chaos.faults import available

@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster.commands.api import Api
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.api import Api
+from cluster.commands.common.terminal import CommandError
 from cluster.local_ring.agent import AgentProcess, free_port
 
 ROOT = Path(__file__).parents[2]

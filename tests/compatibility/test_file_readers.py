@@ -19,7 +19,7 @@ import json, sys
 from pathlib import Path
 from click.testing import CliRunner
 from cluster.cli import main
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.demo.workload import OwnInput
 from cluster.tables.records import InputError
 

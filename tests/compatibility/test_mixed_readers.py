@@ -6,8 +6,8 @@ import pytest
 import pytest_asyncio
 from redis import Redis
 
-from cluster.commands.api import Api
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.api import Api
+from cluster.commands.common.terminal import CommandError
 from cluster.local_ring.rank_servers import start_server
 from tests.compatibility.agent_process import ROOT, Agent, wait_for
 from tests.compatibility.finals_history import MONDAY, noon

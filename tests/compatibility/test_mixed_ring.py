@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from tests.compatibility.agent_process import Agent, wait_for
 from tests.compatibility.history import CLOSED_DAY, FINAL, MONDAY, TUESDAY
 

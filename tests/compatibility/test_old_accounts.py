@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from tests.compatibility import record_accounts as history
 from tests.compatibility.agent_process import RELEASES, Agent, unpack, wait_for
 from tests.compatibility.finals_history import MONDAY, noon

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from tests.compatibility import lifecycle_history as history
 from tests.compatibility.agent_process import RELEASES, Agent, unpack, wait_for, without_new_fields
 from tests.compatibility.finals_history import FRIDAY, THURSDAY, TUESDAY, noon

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.local_ring.agent import free_port
 from tests.compatibility.agent_process import Agent, export_release, run_in, wait_for
 from tests.compatibility.test_old_lifecycle import RECORDED  # ring folders are as old

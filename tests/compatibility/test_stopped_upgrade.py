@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from tests.compatibility import finals_history as history
 from tests.compatibility.agent_process import Agent, Forked, export_release, wait_for
 from tests.compatibility.finals_history import (

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.cli import main
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from tests.compatibility import history
 from tests.compatibility.agent_process import RELEASES, Agent, unpack, wait_for, without_new_fields
 

@@ -9,7 +9,7 @@ from typing import Any
 import click
 import structlog
 
-from cluster.commands.terminal import Table, plural, say, show_table
+from cluster.commands.common.terminal import Table, plural, say, show_table
 from cluster.processes import log_warnings_only
 from tests.simulator.report import STEPS, Report
 from tests.simulator.report import simulate as run_simulation

@@ -24,7 +24,7 @@ from agent.api.routes import ROUTES
 from agent.config import Config
 from agent.gossip.exchange_server import STATUS_OF
 from cluster.cli import main
-from cluster.commands.api import api_options
+from cluster.commands.common.api import api_options
 from tests.unit.client_reference import python_client
 from tests.unit.documents import ROOT, page
 from tests.unit.loaded_modules import commands_of

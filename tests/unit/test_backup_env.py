@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from cluster.commands.backup_env import backup_environment, parse_environment
+from cluster.commands.common.backup_env import backup_environment, parse_environment
 
 KEY_ID, SECRET, TOKEN = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"
 

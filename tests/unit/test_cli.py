@@ -17,8 +17,8 @@ from click.testing import CliRunner, Result
 from agent.boards.definition import Order, Rule, Ties
 from agent.service.tokens import Scope, read_tokens
 from cluster.cli import SUGGESTIONS, main
-from cluster.commands import board
-from cluster.commands.lazy import DESTRUCTIVE
+from cluster.commands.board import commands as board
+from cluster.commands.common.lazy import DESTRUCTIVE
 from cluster.local_ring.agent import free_port, release_ports
 from tests.simulator import __main__ as simulate
 from tests.unit.loaded_modules import OF_FILES, SLOW, commands_of, loaded_by

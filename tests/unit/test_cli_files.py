@@ -10,10 +10,10 @@ from click.testing import CliRunner
 
 from agent.gossip.ring_secret import name_of_secret, read_secrets
 from cluster.cli import main
-from cluster.commands.api import _clean_token
-from cluster.commands.final_export import ExportError, read_partial, verify
-from cluster.commands.secret_rotation import rotate
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.api import _clean_token
+from cluster.commands.common.terminal import CommandError
+from cluster.commands.finals.export import ExportError, read_partial, verify
+from cluster.commands.ring.secret_rotation import rotate
 from cluster.demo.workload import InputError, OwnInput
 from cluster.expected import BoardSpec, Entry
 from tests.compatibility.agent_process import RELEASES

@@ -3,7 +3,7 @@
 from collections import Counter
 
 from cluster.checker.scores import Verdict
-from cluster.commands.demo_report import document, summary
+from cluster.commands.testing_and_repair.demo_report import document, summary
 from cluster.demo.run import Result
 from cluster.local_ring.latency import Latencies
 

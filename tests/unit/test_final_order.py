@@ -9,7 +9,7 @@ import pytest
 
 from agent.boards.score_encoding import ScoreEncoding
 from agent.finals.export_lines import RowLine
-from cluster.commands.final_order import MergedOrder
+from cluster.commands.finals.order import MergedOrder
 
 
 def check(rows):

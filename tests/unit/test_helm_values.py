@@ -4,9 +4,9 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from cluster.commands.size import size
-from cluster.sizing import Workload, size_of
-from cluster.unit_costs import measured_costs
+from cluster.commands.operations.size import size
+from cluster.sizing.estimate import Workload, size_of
+from cluster.sizing.unit_costs import measured_costs
 
 
 def values(options):

@@ -9,8 +9,8 @@ from agent.config import parse
 from agent.errors import ConfigError
 from agent.host import machine_memory
 from agent.ranks import memory_limit
-from cluster.sizing import MEMORY_USED_MAX, Workload, size_of
-from cluster.unit_costs import measured_costs
+from cluster.sizing.estimate import MEMORY_USED_MAX, Workload, size_of
+from cluster.sizing.unit_costs import measured_costs
 
 MIB, GIB = 2**20, 2**30
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from agent.boards.definition import Definition
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer.merged_guests import MergedGuests
 
 

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from agent.config import parse
-from cluster.commands.size import size
+from cluster.commands.operations.size import size
 from tests.unit.documents import page
 
 

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from cluster.commands.review import review_line, reviews_of
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
+from cluster.commands.finals.review import review_line, reviews_of
 
 
 def test_a_failure_is_reported(capsys):

@@ -29,8 +29,8 @@ from agent.replica.membership import (
 from agent.startup.identity import Evidence, why_retired
 from agent.store.identity import LastProcess
 from agent.store.token import Token
-from cluster.commands.api import _problem
-from cluster.commands.ring import ring
+from cluster.commands.common.api import _problem
+from cluster.commands.ring.commands import ring
 from tests.simulator.__main__ import simulate
 
 OLD = b"the secret of old, long enough"

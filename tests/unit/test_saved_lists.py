@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from cluster.commands.demo_run import _workload
-from cluster.commands.remove_likes import _read_actors
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
+from cluster.commands.moderation.remove_likes import _read_actors
+from cluster.commands.testing_and_repair.demo_run import _workload
 
 
 @pytest.fixture

@@ -15,11 +15,11 @@ from agent.config import AgentSection
 from agent.limits import write_gap_max_s
 from bench import mix
 from bench.unit_costs import FIGURES
-from cluster import sizing
-from cluster.commands.size import gigabytes, size
-from cluster.process_plan import GAME_RESULTS, calls_per_s
-from cluster.sizing import Workload, size_of, size_with_estimates
-from cluster.unit_costs import GAME_READS, UnitCosts, measured_costs
+from cluster.commands.operations.size import gigabytes, size
+from cluster.sizing import estimate as sizing
+from cluster.sizing.estimate import Workload, size_of, size_with_estimates
+from cluster.sizing.process_plan import GAME_RESULTS, calls_per_s
+from cluster.sizing.unit_costs import GAME_READS, UnitCosts, measured_costs
 from tests.unit.documents import page
 
 COSTS = replace(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.commands.terminal import safe
+from cluster.commands.common.terminal import safe
 
 
 @pytest.mark.parametrize(

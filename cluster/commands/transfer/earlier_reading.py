@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from agent.boards.definition import Definition
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.importing import Summary
 from cluster.commands.transfer.problems import SourceError

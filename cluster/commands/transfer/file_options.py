@@ -12,7 +12,7 @@ import click
 from agent.boards.definition import Definition
 from agent.boards.groupings import find_grouping
 from agent.errors import Malformed
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.fields import Field
 from cluster.tables.records import NULLS
@@ -44,7 +44,7 @@ _CONFLICTING_OPTIONS = {
 
 @dataclass(frozen=True, slots=True)
 class FileOptions:
-    """Each field is the option of the same name; `board_import.py` has their help texts."""
+    """Each field is the option of the same name; the command has their help texts."""
 
     past: bool
     undo: bool

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 from agent.boards.finals.rewards import Rewards, group_of
 from agent.crdt.group import is_division
 from agent.limits import PAGE_MEMBERS_MAX
-from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.api import Api, segment
+from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.spool import temporary_database
 

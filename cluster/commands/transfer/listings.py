@@ -10,7 +10,7 @@ from typing import Any
 
 from agent.boards.score_text import to_text
 from agent.limits import PAGE_MEMBERS_MAX
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.commands.transfer.retries import with_retries
 from cluster.tables.text import csv_line, escape, json_cell
 

@@ -9,8 +9,8 @@ from typing import Any
 
 from agent.boards.bands import Band, band_of
 from agent.limits import PAGE_MEMBERS_MAX
-from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError, say
+from cluster.commands.common.api import Api, segment
+from cluster.commands.common.terminal import CommandError, say
 from cluster.commands.transfer.retries import with_retries
 
 Row = dict[str, Any]

@@ -12,8 +12,8 @@ from functools import partial
 
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import all_series
-from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError, plural
+from cluster.commands.common.api import Api, segment
+from cluster.commands.common.terminal import CommandError, plural
 from cluster.commands.transfer.live_rows import Row, stored_rows
 from cluster.commands.transfer.retries import with_retries
 

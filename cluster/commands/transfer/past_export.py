@@ -18,8 +18,8 @@ from agent.boards.windows.series import Calendar, Series, Window
 from agent.boards.windows.spec import all_series
 from agent.boards.windows.zones import DAY_MS
 from agent.entry import rfc3339
-from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError, say
+from cluster.commands.common.api import Api, segment
+from cluster.commands.common.terminal import CommandError, say
 from cluster.commands.transfer.exporting import GROUPS_OMITTED, describe
 from cluster.commands.transfer.group_columns import GroupColumns, live_columns, with_groups
 from cluster.commands.transfer.listings import write_rows

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 from agent.boards.windows.zones import DAY_MS
 from agent.limits import BATCH_ENTRIES_MAX
-from cluster.commands.terminal import CommandError, plural, typed
+from cluster.commands.common.terminal import CommandError, plural, typed
 from cluster.commands.transfer.importing import SUM_OR_COPIES, SUM_OR_PAGES, Import, Summary
 from cluster.commands.transfer.spool import Row, Spool
 

@@ -9,7 +9,7 @@ from datetime import datetime
 import click
 from click.core import ParameterSource
 
-from cluster.commands.terminal import typed
+from cluster.commands.common.terminal import typed
 from cluster.commands.transfer.problems import STATED_UTC
 from cluster.commands.transfer.redis_access import masked
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from cluster.commands.terminal import CommandError, plural, safe
+from cluster.commands.common.terminal import CommandError, plural, safe
 from cluster.tables.errors import InputError
 
 ERRORS_SHOWN_MAX = 20

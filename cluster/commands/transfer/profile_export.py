@@ -7,8 +7,8 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-from cluster.commands.api import Api
-from cluster.commands.export_file import replacing
+from cluster.commands.common.api import Api
+from cluster.commands.common.export_file import replacing
 from cluster.commands.transfer.listings import pages, write_rows
 from cluster.commands.transfer.spool import temporary_database
 

@@ -18,8 +18,8 @@ from agent.crdt import body
 from agent.entry import check_in_path, name_bytes
 from agent.errors import Refused
 from agent.limits import DATA_BYTES_MAX, DATA_RAW_BYTES_MAX, DATA_TOTAL_BYTES_MAX
-from cluster.commands.api import Api
-from cluster.commands.terminal import CommandError, progress_bar, safe
+from cluster.commands.common.api import Api
+from cluster.commands.common.terminal import CommandError, progress_bar, safe
 from cluster.commands.transfer.problems import Problems
 from cluster.commands.transfer.redis_access import (
     SCAN_COUNT,

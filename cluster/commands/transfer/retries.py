@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.terminal import CommandError
 
 DELAYS_S = (0.1, 0.2, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0)
 TRANSIENT_CODES = ("busy", "not_counted", "rebuilding", "rank_store_down", "too_stale")

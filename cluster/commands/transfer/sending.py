@@ -9,8 +9,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from cluster.commands.api import Api, segment
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.api import Api, segment
+from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer.retries import with_retries
 
 Batch = TypeVar("Batch")

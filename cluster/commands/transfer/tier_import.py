@@ -10,7 +10,7 @@ from typing import Any
 
 from agent.entry import check_in_path, name_bytes
 from agent.errors import Refused
-from cluster.commands.terminal import CommandError, safe, say
+from cluster.commands.common.terminal import CommandError, safe, say
 from cluster.commands.transfer.problems import Problems, SourceError
 from cluster.commands.transfer.spellings import similar_members
 from cluster.tables.errors import InputError

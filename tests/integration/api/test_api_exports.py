@@ -16,7 +16,7 @@ from agent.boards.finals.rows import CHUNK_ROWS
 from agent.finals.export_lines import EndLine, read_line
 from agent.finals.signing import is_signed
 from agent.limits import EXPORTS_MAX
-from cluster.commands.final_export import ExportError, read_partial, verify
+from cluster.commands.finals.export import ExportError, read_partial, verify
 from tests.integration.fixtures.api_finals_rig import (
     CERTIFY,
     DAY,

@@ -7,7 +7,7 @@ import pytest
 from agent.boards.definition import Definition, check
 from agent.boards.windows.spec import WindowSpec
 from agent.replica.board_changes import Define
-from cluster.commands.final_export import ExportError, verify
+from cluster.commands.finals.export import ExportError, verify
 from tests.integration.api.test_api_auth import TOKENS, call
 from tests.integration.fixtures.api_finals_rig import (
     CERTIFY,

@@ -15,7 +15,12 @@ from agent.errors import ConfigError, ExchangeRefused
 from agent.gossip.client import Client
 from agent.gossip.peer_connection import PeerConnection
 from agent.tls import Tls, read_certificates
-from cluster.certificate_authority import CA_DAYS, KeyPair, create_authority, issue
+from cluster.commands.operations.certificate_authority import (
+    CA_DAYS,
+    KeyPair,
+    create_authority,
+    issue,
+)
 from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.tls_rig import POLL_S, one_port_ring

@@ -16,7 +16,7 @@ from tallyring._http.tls import trusting
 from agent import tls
 from agent.errors import ConfigError
 from agent.tls import Tls
-from cluster.certificate_authority import KeyPair, create_authority, issue
+from cluster.commands.operations.certificate_authority import KeyPair, create_authority, issue
 from tests.integration.api.test_tls import settings_of, write_pair
 from tests.integration.fixtures.node_rig import NODE
 from tests.unit.client_types import FOLDER

@@ -22,8 +22,8 @@ from agent.replica.checkpoints import Checkpoint, SetCheckpoints
 from agent.replica.moderation import Erase
 from agent.store.lists.folder import list_files
 from agent.store.lock import DATABASE
-from cluster.commands.rewind.backups import Backups
-from cluster.commands.terminal import CommandError
+from cluster.commands.board.rewind.backups import Backups
+from cluster.commands.common.terminal import CommandError
 from tests.integration.fixtures.chain_rig import DAY_MS, INTERVAL_MS, Shard, Site, totals
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
@@ -198,7 +198,7 @@ async def test_a_quiet_shard_neither_blocks_nor_widens_a_recent_rewind(site, mon
     tick_ms = site.now_ms // INTERVAL_MS * INTERVAL_MS
     assert rewind_edge(site, "--to", tick_ms - 1) == (tick_ms, 14)
     assert rewind_edge(site, "--from", site.now_ms) == (tick_ms, 14)
-    monkeypatch.setattr("cluster.commands.rewind.backups.UPLOAD_WAIT_MS", 100)
+    monkeypatch.setattr("cluster.commands.board.rewind.backups.UPLOAD_WAIT_MS", 100)
     with pytest.raises(CommandError, match="has no backup from"):  # the wait for an upload ends
         rewind_edge(site, "--to", site.now_ms)
 

@@ -15,7 +15,7 @@ import pytest
 from tallyring import AsyncClient, Entry, Overloaded, TallyringError, TooStale, Unreachable
 from tallyring._batching.batcher import CALLS_MAX
 
-from cluster.certificate_authority import create_authority, issue
+from cluster.commands.operations.certificate_authority import create_authority, issue
 from tests.integration.fixtures.scripted_region import scripted_region
 
 pytestmark = pytest.mark.virtual_time

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 from tallyring import AsyncClient, BadCertificate, Unreachable
 
-from cluster.certificate_authority import create_authority
+from cluster.commands.operations.certificate_authority import create_authority
 from tests.integration.api.test_tls import invalid_pairs, write_pair
 from tests.integration.fixtures.node_rig import NODE
 from tests.integration.fixtures.tls_rig import one_port_ring

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from cluster.certificate_authority import create_authority, issue
+from cluster.commands.operations.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Direction, Proxy
 from cluster.local_ring.ring import LocalRing

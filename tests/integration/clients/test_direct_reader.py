@@ -17,7 +17,7 @@ from tallyring.redis import AsyncReader, layout
 from agent.ranks import keys
 from agent.ranks.url_options import check_url
 from agent.region.abbreviation import rounded
-from cluster.certificate_authority import create_authority, issue
+from cluster.commands.operations.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import cluster, sentinels, start_server
 from cluster.local_ring.ring import LocalRing

@@ -12,7 +12,7 @@ from threading import Thread
 
 import pytest
 
-from cluster.certificate_authority import create_authority, issue
+from cluster.commands.operations.certificate_authority import create_authority, issue
 from tests.integration.clients.test_serverless import (
     RECIPES,
     child_process,

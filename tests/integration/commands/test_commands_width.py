@@ -8,7 +8,7 @@ import pytest
 from rich.cells import cell_len
 
 from agent.entry import rfc3339
-from cluster.commands import terminal
+from cluster.commands.common import terminal
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 

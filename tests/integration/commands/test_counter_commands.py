@@ -6,7 +6,7 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli

@@ -13,7 +13,7 @@ from cluster.checker.actors import LIKES, UNIQUES
 from cluster.checker.groups import GROUPS
 from cluster.checker.scores import GONE
 from cluster.cli import main
-from cluster.commands.demo_report import summary
+from cluster.commands.testing_and_repair.demo_report import summary
 from cluster.demo import run as demo
 from cluster.demo.departures import Departures
 from cluster.demo.replay import Progress

@@ -12,7 +12,7 @@ from redis.asyncio import Redis
 from redis.exceptions import RedisError
 from yarl import URL
 
-from cluster.commands.demo_report import document, summary
+from cluster.commands.testing_and_repair.demo_report import document, summary
 from cluster.demo import run as demo
 from cluster.demo.departures import Departures
 from cluster.local_ring import busy

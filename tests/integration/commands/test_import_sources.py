@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis, RedisCluster
 
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.local_ring.rank_servers import cluster, start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
@@ -365,7 +365,7 @@ async def test_member_on_two_pages_counts_once(agent, cli, saved, name, form, la
 async def test_warnings_precede_the_write(agent, cli, saved, name, monkeypatch):
     stored = []
     monkeypatch.setattr(
-        "cluster.commands.board_import_run.say",
+        "cluster.commands.board.import_run.say",
         lambda *_, **__: stored.append(scores(agent, "counters", name)),
     )
     await cli.says("counters", "import", saved("name,value\nbob,500\nBob,7\n"), "--prefix", name)

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 import pytest_asyncio
 
-from cluster.commands.api import Api
-from cluster.commands.terminal import CommandError
+from cluster.commands.common.api import Api
+from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer import live_rows, retries
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli

@@ -9,7 +9,7 @@ import tomllib
 import pytest
 import pytest_asyncio
 
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.local_ring.agent import AgentProcess
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api.test_api_auth import TOKENS, token

@@ -19,8 +19,8 @@ from agent.crdt.space import BOARDS_SPACE
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
 from agent.store.backup import opened, write_backup
-from cluster.commands.rewind.job import RewindJob
-from cluster.commands.terminal import CommandError
+from cluster.commands.board.rewind.job import RewindJob
+from cluster.commands.common.terminal import CommandError
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import process_at
@@ -31,8 +31,8 @@ DAY = "day:2026-11-30"
 KILLED_AFTER_TWO_BATCHES = """
 import itertools, os, signal
 from cluster.cli import main
-from cluster.commands.api import Api
-from cluster.commands.rewind import job
+from cluster.commands.common.api import Api
+from cluster.commands.board.rewind import job
 
 job.REWIND_MEMBERS_MAX, job.IN_FLIGHT, send, batches = 5, 1, Api.send, itertools.count(1)
 
@@ -183,7 +183,7 @@ async def test_terminal_asks_first(game, monkeypatch):
     await game.define("asked", rule="sum")
     start = await game.backup()
     await game.play("asked", {"bot": 5})
-    monkeypatch.setattr("cluster.commands.rewind.run.is_interactive", lambda _: True)
+    monkeypatch.setattr("cluster.commands.board.rewind.run.is_interactive", lambda _: True)
     monkeypatch.setattr("click.confirm", lambda _: False)
     assert "cancelled" in await game.refusal("asked", start)
     assert counts(await game.rewind("asked", start, "--yes")) == {"removed": 1}

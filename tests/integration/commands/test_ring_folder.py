@@ -167,7 +167,7 @@ async def test_add_checks_the_ring_and_extends_the_seeds(tmp_path, stack, monkey
         raise OSError(errno.ENOSPC, "disk full")
 
     with monkeypatch.context() as patch:
-        patch.setattr("cluster.commands.ring_folder.replace_file", disk_full)
+        patch.setattr("cluster.commands.ring.folder.replace_file", disk_full)
         assert "disk full" in await rejection(add)
     await run(add)
     old, new = load(file, {}), load(ring / "ap/agent.toml", {})

@@ -121,7 +121,7 @@ async def test_every_agent_names_the_region_that_has_a_problem(session, tmp_path
 
 
 async def test_an_agent_that_hangs_is_not_to_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cluster.commands.status.SILENCE_S", 0.2)
+    monkeypatch.setattr("cluster.commands.everyday.status.SILENCE_S", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as hangs:  # takes connections, answers nothing
         result = await Cli().call("status", "--url", f"http://127.0.0.1:{hangs.getsockname()[1]}")
     assert result.exit_code == 2

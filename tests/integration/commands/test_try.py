@@ -22,9 +22,9 @@ from urllib.parse import urlsplit
 import pytest
 from click.testing import CliRunner
 
-from cluster import small_game
 from cluster.cli import main
 from cluster.local_ring.ring import LocalRing
+from cluster.sample_game import game as small_game
 from tests.integration.fixtures.clean_shell import checkout_in, paste
 from tests.unit.documents import ROOT, fences, page, sections
 

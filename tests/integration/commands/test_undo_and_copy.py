@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 from tallyring import AsyncClient
 
-from cluster.commands import board_import_run
-from cluster.commands.api import Api
+from cluster.commands.board import import_run
+from cluster.commands.common.api import Api
 from cluster.local_ring.ring import LocalRing
 from tests.integration.commands.test_past_command import Board, causes
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
@@ -177,7 +177,7 @@ async def test_a_board_that_cannot_undo_says_so_first(ring, board, rule):
     await board.define(f"--rule {rule} --window week")
     rows = f"{ring.day(1)},ann,7\n"
     assert "cannot be undone" in (await board.load(rows, "--dry-run"))["warnings"][0]
-    with patch.object(board_import_run, "is_interactive", return_value=True):
+    with patch.object(import_run, "is_interactive", return_value=True):
         refused = await board.cli.call(*board.command(rows, "--past"))
         assert (refused.exit_code, "cannot be undone" in refused.output) == (1, True)
         assert (await board.load(rows, "--yes"))["imported"] == 1

@@ -1,6 +1,6 @@
 """The operations pages show what `status`, `backups list` and `restore --dry-run` really print."""
 
-from cluster.commands import terminal
+from cluster.commands.common import terminal
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.unit.documents import fences, page, sections

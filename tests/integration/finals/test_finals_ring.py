@@ -10,7 +10,7 @@ from typing import Any
 from click.testing import CliRunner
 
 from cluster.cli import main
-from cluster.commands.final_export import verify
+from cluster.commands.finals.export import verify
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import all_met

@@ -10,7 +10,7 @@ import pytest_asyncio
 from tallyring import AsyncClient, FinalChanged, NotRanked
 from tallyring.redis import AsyncReader
 
-from cluster.commands.final_export import verify
+from cluster.commands.finals.export import verify
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members

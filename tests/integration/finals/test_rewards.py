@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 import pytest_asyncio
 
-from cluster.commands.final_export import verify
+from cluster.commands.finals.export import verify
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at

@@ -13,7 +13,7 @@ from agent.replica.exchange import Boot, Chunk, Sender
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Fence
-from cluster.commands.ring_tables import verdict, whole_ring
+from cluster.commands.ring.tables import verdict, whole_ring
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.console_rig import CHROMIUM, QUIET
 from tests.integration.fixtures.gossip_rig import running

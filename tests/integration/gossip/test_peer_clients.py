@@ -15,8 +15,8 @@ from agent.gossip.client import Client
 from agent.gossip.peer_connection import PeerConnection
 from agent.limits import PEER_MESSAGE_BYTES_MAX
 from agent.tls import Tls
-from cluster.commands.api import connection_to
-from cluster.commands.peer_client import call_peer
+from cluster.commands.common.api import connection_to
+from cluster.commands.common.peer_client import call_peer
 
 SECRET = (b"a secret of the ring",)
 SILENCE_S = 2.0  # long enough to read the largest answer on a busy machine

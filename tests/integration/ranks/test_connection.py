@@ -10,7 +10,7 @@ from redis.exceptions import AuthenticationError, InvalidResponse, ResponseError
 from redis.exceptions import ConnectionError as RedisConnectionError
 
 from agent.ranks.client import RankClient, explain
-from cluster.certificate_authority import create_authority, issue
+from cluster.commands.operations.certificate_authority import create_authority, issue
 from tests.integration.api.test_tls import write_pair
 from tests.integration.fixtures.projection_rig import valkey
 from tests.waiting import eventually

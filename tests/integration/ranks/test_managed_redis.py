@@ -18,7 +18,7 @@ from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.ranks.embedded import as_agent
 from agent.repair.redis_compare import WindowComparer
-from cluster.certificate_authority import create_authority, issue
+from cluster.commands.operations.certificate_authority import create_authority, issue
 from tests.integration.api.test_tls import write_pair
 from tests.integration.fixtures.projection_rig import rig
 from tests.integration.ranks.test_connection import client_of, copy, listening

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from cluster.certificate_authority import create_authority, issue
+from cluster.commands.operations.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.reader import LocalReader

@@ -15,7 +15,7 @@ from redis.asyncio import Redis
 
 from agent.api.call import runs_on_readers
 from agent.api.routes import ROUTES
-from cluster.commands.final_export import verify
+from cluster.commands.finals.export import verify
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.chaos.ranks import RankServer

@@ -10,7 +10,7 @@ import aiohttp
 from redis import Redis
 
 from agent.store.lock import DATABASE
-from cluster.commands.terminal import typed
+from cluster.commands.common.terminal import typed
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.chaos import disks

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli

@@ -8,7 +8,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from cluster.commands.final_export import ExportError, verify
+from cluster.commands.finals.export import ExportError, verify
 from cluster.local_ring.ring import SHARDS, LocalRing
 from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.api_rig import Answer, check_documented

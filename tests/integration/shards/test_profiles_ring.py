@@ -14,7 +14,7 @@ from tallyring import AsyncClient, MemberErased, Profile, Rebuilding
 from tallyring.redis import AsyncReader
 
 from agent.ranks.profiles import profile_keys
-from cluster.commands.api import Api
+from cluster.commands.common.api import Api
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled

@@ -8,7 +8,7 @@ import pytest_asyncio
 
 from agent.service.admin import faulty, ring_changes, ring_merge, ring_response
 from agent.service.dispatch import Missing
-from cluster.commands.ring import _confirmed
+from cluster.commands.ring.commands import _confirmed
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import SETTINGS, ask

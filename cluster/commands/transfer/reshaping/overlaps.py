@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.commands.terminal import plural
+from cluster.commands.common.terminal import plural
 from cluster.commands.transfer.reshaping.stage import Stage
 
 

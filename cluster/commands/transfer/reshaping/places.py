@@ -7,7 +7,7 @@ import sqlite3
 from collections.abc import Iterator
 
 from agent.boards.definition import TIMED_TIES, Definition
-from cluster.commands.terminal import plural
+from cluster.commands.common.terminal import plural
 from cluster.commands.transfer.file_options import PLACE
 from cluster.commands.transfer.spool import Row
 from cluster.tables.errors import InputError

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import chain, pairwise
 from operator import attrgetter
 
-from cluster.commands.terminal import plural
+from cluster.commands.common.terminal import plural
 from cluster.commands.transfer.combining import Combiner
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.reshaping.dates import DatePlacer

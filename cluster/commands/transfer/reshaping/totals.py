@@ -10,7 +10,7 @@ import json
 import shlex
 from typing import NamedTuple
 
-from cluster.commands.terminal import plural
+from cluster.commands.common.terminal import plural
 from cluster.commands.transfer.file_options import FileOptions
 from cluster.commands.transfer.reshaping.column_sums import (
     DISPLAY_ROUNDING,

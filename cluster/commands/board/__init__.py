@@ -1,0 +1,1 @@
+"""`tallyring board` and its subcommands."""

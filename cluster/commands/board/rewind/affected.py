@@ -1,0 +1,70 @@
+"""Writes every member whose score changed in the interval, also in windows that stay unchanged."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+from agent.boards.rules.base import ScoringRule
+from agent.boards.rules.history import Cells, with_history_of
+from agent.boards.score_text import to_text
+from agent.entry import Score
+from cluster.commands.board.rewind.job import RewindJob
+from cluster.commands.board.rewind.states import LiveState, by_slot
+from cluster.commands.board.rewind.windows import is_sliding, was_open
+from cluster.commands.common.api import Api, segment
+from cluster.commands.common.terminal import CommandError
+from cluster.commands.transfer.retries import Progress, with_retries
+from cluster.tables.text import csv_line, escape
+
+FIELDS = ("window", "state", "member", "score_at_from", "score_at_to")
+
+
+def write_affected(job: RewindJob, rule: ScoringRule, output: Path, progress: Progress) -> None:
+    """Write CSV or JSON Lines, by the file's suffix. A missing score is empty or null."""
+    is_csv = output.suffix.lower() == ".csv"
+    with output.open("w", encoding="utf-8-sig" if is_csv else "utf-8", newline="") as file:
+        file.write(csv_line([*FIELDS]) if is_csv else "")
+        for row in _rows(job, rule, progress):
+            if is_csv:
+                scores = ("" if score is None else to_text(score) for score in row[3:])
+                file.write(csv_line([*map(escape, row[:3]), *scores]))
+            else:
+                record = dict(zip(FIELDS, row, strict=True))
+                file.write(json.dumps(record, ensure_ascii=False) + "\n")
+
+
+def _rows(
+    job: RewindJob, rule: ScoringRule, progress: Progress
+) -> Iterator[tuple[str, str, str, Score | None, Score | None]]:
+    def score_of(cells: Cells) -> Score | None:
+        standing = rule.standing_of(cells.items())
+        return None if standing is None else rule.format.show(standing.score)
+
+    live = LiveState(job.api, job.board)
+    end = job.end or live
+    for each in live.windows:
+        if is_sliding(each) or not was_open(each, job.start.time_ms, end.time_ms):
+            continue
+        window = each["window"]
+        # A backup may have names that were erased since. The agent lists none of them.
+        names = (name for name, _ in live.members(window))
+        stored = next(names, None) if job.end else None
+        for name, earlier, later in job.changes(end, window, f"Listing {window}", progress):
+            while stored is not None and stored < name:
+                stored = next(names, None)
+            at_end = by_slot(later)
+            before, after = score_of(with_history_of(by_slot(earlier), at_end)), score_of(at_end)
+            if before != after and (end is live or stored == name or not _is_erased(job.api, name)):
+                yield window, each["state"], name.decode(), before, after
+
+
+def _is_erased(api: Api, name: bytes) -> bool:
+    try:
+        with_retries(lambda: api.get(f"/v1/members/{segment(name.decode())}"))
+    except CommandError as error:
+        if error.document.get("code") != "not_erased":
+            raise
+        return False
+    return True

@@ -1,0 +1,1 @@
+"""What commands of several sections share: the HTTP client, terminal output, options and files."""

@@ -1,0 +1,337 @@
+"""The HTTP client that commands use to call an agent, with its command-line options.
+
+A command prints a table, or with `--json` the agent's own answer.
+"""
+
+from __future__ import annotations
+
+import json
+import ssl
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
+from pathlib import Path
+from typing import Any, TypeVar
+from urllib.parse import quote, urlencode, urlsplit
+
+import click
+
+from cluster.commands.common.terminal import (
+    CommandError,
+    Table,
+    file_errors,
+    json_option,
+    say,
+    show_table,
+)
+
+DEFAULT_URL = "http://127.0.0.1:7401"
+READ_BYTES = 2**16
+IN_OTHER_WORDS = {  # what hints of the API say -> what an operator types; --json shows it as it was
+    "PUT /v1/boards/{board}": "'tallyring board define'",
+    "GET .../scores?generation=": "'tallyring board export' and --generation ",
+    "POST .../reset": "'tallyring board reset'",
+    "window=": "--window ",
+    "force removes it": "--force removes it",
+    "as_of in GET /v1/ring": "'tallyring ring status'",
+    "GET /v1/ring": "'tallyring ring status'",
+    "GET /v1/audit": "'tallyring audit'",
+    "POST .../certify": "'tallyring certify'",
+}
+HANGS = (
+    "the agent is unresponsive or overloaded; check its process and restart it if it does not"
+    " recover"
+)
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+class NoAgentError(CommandError):
+    """Nothing takes connections at an agent's address."""
+
+
+@dataclass(frozen=True, slots=True)
+class Api:
+    """An agent's HTTP API, at the address that the options name."""
+
+    url: str
+    token: str | None
+    as_json: bool
+    silence_s: float = 30.0  # after which an agent is given up
+    tls: ssl.SSLContext | None = None
+
+    def get(self, path: str, **query: Any) -> dict[str, Any]:
+        """GET; see `send`."""
+        return self.send("GET", path, None, query)
+
+    def send(
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        query: dict[str, Any] | None = None,
+        **options: dict[str, str],
+    ) -> dict[str, Any]:
+        """Send one request and return its JSON answer; query values of None are left out.
+
+        `options` may hold `headers`.
+
+        Raises:
+            CommandError: the agent can't be reached, or answered with a problem document.
+        """
+        with (
+            self._request(method, path, body, query or {}, **options) as response,
+            self._reading(method),
+        ):
+            answer = json.loads(response.read())
+        if not isinstance(answer, dict):
+            raise CommandError(
+                f"unexpected response from {self.url}; check that it is a Tallyring agent"
+            )
+        if response.status >= 400:
+            raise _problem(response.status, answer)
+        return answer
+
+    def download(
+        self,
+        path: str,
+        query: dict[str, Any],
+        headers: dict[str, str],
+        take: Callable[[bytes], object],
+    ) -> None:
+        """GET a large answer; `take` gets its bytes as they arrive.
+
+        Raises:
+            CommandError: as `send`, also where it ended early: some of it may have been taken.
+        """
+        with self._request("GET", path, None, query, headers) as response:
+            self._check(response)
+            while True:
+                with self._reading():
+                    data = response.read1(READ_BYTES)
+                if not data:
+                    return
+                take(data)
+
+    def listen(
+        self, path: str, query: dict[str, Any], take: Callable[[str, dict[str, Any]], None]
+    ) -> None:
+        """Follow server-sent events until the agent ends them.
+
+        Args:
+            take: is given each event's name and data.
+
+        Raises:
+            CommandError: as `send`, or nothing was heard for 30 s.
+        """
+        with self._request("GET", path, None, query) as response:
+            self._check(response)
+            name = ""
+            while True:
+                with self._reading():
+                    line = response.readline()
+                if not line:
+                    return
+                field, _, value = line.decode().rstrip("\n").partition(": ")
+                if field == "event":
+                    name = value
+                elif field == "data":
+                    take(name, json.loads(value))
+
+    def _request(
+        self,
+        method: str,
+        path: str,
+        body: Any,
+        query: dict[str, Any],
+        headers: dict[str, str] | None = None,
+    ) -> HTTPResponse:
+        """Send a request, and return the answer as far as its headers."""
+        connection, prefix = self._connected()
+        params = urlencode({name: value for name, value in query.items() if value is not None})
+        # An operator wants the present state, not a cached one.
+        headers = {"Cache-Control": "no-cache", "Connection": "close", **(headers or {})}
+        if self.token:
+            headers["Authorization"] = f"Bearer {_clean_token(self.token)}"
+        if body is not None:
+            headers["Content-Type"] = "application/json"
+        with self._reading(method):
+            try:
+                connection.request(
+                    method,
+                    f"{prefix}{path}?{params}" if params else prefix + path,
+                    None if body is None else json.dumps(body),
+                    headers,
+                )
+                response = connection.getresponse()
+            except (OSError, HTTPException):
+                connection.close()
+                raise
+        if 300 <= response.status < 400:  # not followed: the token is for this address only
+            response.close()
+            moved = response.headers["Location"]
+            raise CommandError(
+                f"{self.url} redirects to {moved}", "pass the new address with --url"
+            )
+        return response
+
+    def _connected(self) -> tuple[HTTPConnection, str]:
+        """A connection to the agent, and the path of its URL."""
+        try:
+            connection, prefix = connection_to(self.url, self.silence_s, tls=self.tls)
+        except ValueError:
+            raise CommandError(
+                f"--url: {self.url!r} is not an http:// or https:// URL",
+                f"for example {DEFAULT_URL}",
+            ) from None
+        try:
+            connection.connect()
+        except ssl.SSLError as error:
+            from agent.tls import describe
+
+            raise CommandError(
+                f"cannot connect to {self.url}: {describe(error)}",
+                "check --url and the agent's certificate; pass a private CA with --ca-file",
+            ) from None
+        except (OSError, UnicodeError) as error:  # the latter for a host that can't be a name
+            reason = getattr(error, "strerror", None) or error
+            raise NoAgentError(
+                f"cannot connect to {self.url}: {reason}",
+                "start an agent with 'tallyring agent --config FILE', or set --url or"
+                " TALLYRING_URL",
+            ) from None
+        return connection, prefix
+
+    @contextmanager
+    def _reading(self, method: str = "GET") -> Iterator[None]:
+        """Turn errors of a connection into a CommandError; of a change, it may have been made."""
+        doubt = "" if method == "GET" else " (the request may have been applied)"
+        try:
+            yield
+        except TimeoutError:
+            raise CommandError(
+                f"{self.url} did not respond within {self.silence_s:.0f} s{doubt}", HANGS
+            ) from None
+        except (OSError, HTTPException, ValueError) as error:
+            raise CommandError(f"unexpected response from {self.url}{doubt}: {error}") from None
+
+    def _check(self, response: HTTPResponse) -> None:
+        """Raise the problem that an agent sent instead of a stream."""
+        if response.status >= 400:
+            with self._reading():
+                answer = json.loads(response.read())
+            raise _problem(response.status, answer if isinstance(answer, dict) else {})
+
+    def show(self, answer: dict[str, Any], table: Callable[[], Table | str]) -> None:
+        """Print an answer: as JSON with `--json`, else as a table or a line."""
+        if self.as_json:
+            click.echo(json.dumps(answer, ensure_ascii=False))
+            return
+        shown = table()
+        if isinstance(shown, str):
+            say(shown)
+        else:
+            show_table(shown)
+
+
+def connection_to(
+    url: str, silence_s: float, source_address: str = "", tls: ssl.SSLContext | None = None
+) -> tuple[HTTPConnection, str]:
+    """A connection to a URL's server, not opened yet, and the URL's path: a proxy may have one.
+
+    Raises:
+        ValueError: it is no http:// or https:// URL.
+    """
+    address = urlsplit(url)
+    kinds: dict[str, tuple[Callable[..., HTTPConnection], int]] = {
+        "http": (HTTPConnection, 80),
+        "https": (partial(HTTPSConnection, context=tls), 443),
+    }
+    if address.scheme not in kinds or not address.hostname:
+        raise ValueError(f"{url!r} is not an http:// or https:// URL")
+    kind, port = kinds[address.scheme]
+    source = (source_address, 0) if source_address else None
+    port = address.port or port  # without one http.client takes the end of an IPv6 address for it
+    connection = kind(address.hostname, port, timeout=silence_s, source_address=source)
+    return connection, address.path.rstrip("/")
+
+
+def _clean_token(token: str) -> str:
+    """Strip the BOM and line ending that `$(cat FILE)` leaves. Errors never show the token."""
+    token = token.removeprefix("\ufeff").strip()
+    if not token.isprintable():
+        raise CommandError("--token: must be a single line without control characters")
+    return token
+
+
+def _problem(status: int, answer: dict[str, Any]) -> CommandError:
+    """Turn a problem document into a CommandError."""
+    code, detail = answer.get("code", ""), answer.get("detail", "")
+    message = f"{detail} ({code}, {status})" if code else f"the agent returned HTTP {status}"
+    if answer.get("definite") is False:
+        message += "; the request may have been applied"
+    hint = str(answer.get("hint") or "")
+    if code == "unknown_route":
+        hint = "check --url; if the agent is older than this command, upgrade the agent"
+    for of_api, of_command in IN_OTHER_WORDS.items():
+        hint = hint.replace(of_api, of_command)
+    return CommandError(message, hint, answer)
+
+
+token_option = click.option(
+    "--token",
+    envvar="TALLYRING_TOKEN",
+    show_envvar=True,
+    help="API token, if the agent requires one.",
+)
+
+
+def _load_ca(
+    _context: click.Context, _option: click.Parameter, path: Path | None
+) -> ssl.SSLContext | None:
+    if path is None:
+        return None
+    from agent.tls import client_context, read_certificates
+
+    with file_errors():
+        return client_context(read_certificates(path, "--ca-file"))
+
+
+ca_file_option = click.option(
+    "--ca-file",
+    "tls",
+    type=click.Path(path_type=Path, dir_okay=False),
+    callback=_load_ca,
+    envvar="TALLYRING_CA_FILE",
+    show_envvar=True,
+    help="PEM file of the CAs to trust instead of the system's.",
+)
+
+
+def api_options(command: Command) -> Command:
+    """Add the options --url, --token, --ca-file and --json; the command gets an `Api` as `api`."""
+
+    def wrapped(
+        url: str, token: str | None, tls: ssl.SSLContext | None, as_json: bool, **arguments: Any
+    ) -> Any:
+        return command(api=Api(url, token, as_json, tls=tls), **arguments)
+
+    wrapped.__doc__ = command.__doc__
+    wrapped.__name__ = command.__name__
+    wrapped.__click_params__ = list(getattr(command, "__click_params__", []))  # type: ignore[attr-defined]
+    url_option = click.option(
+        "--url",
+        envvar="TALLYRING_URL",
+        show_envvar=True,
+        default=DEFAULT_URL,
+        show_default=True,
+        help="Agent URL.",
+    )
+    decorated: Any = url_option(token_option(ca_file_option(json_option(wrapped))))
+    return decorated  # type: ignore[no-any-return]  # the command, with options
+
+
+def segment(name: str) -> str:
+    """Encode a name as one segment of a path."""
+    return quote(name, safe="")

@@ -1,0 +1,1 @@
+"""The everyday commands: `try`, `status`, and writes and reads of scores."""

@@ -1,0 +1,1 @@
+"""Commands that show, verify, approve and certify final standings."""

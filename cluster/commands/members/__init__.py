@@ -1,0 +1,1 @@
+"""Commands for profiles, merges, groups and tiers."""

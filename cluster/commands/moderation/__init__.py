@@ -1,0 +1,1 @@
+"""Commands that ban, disqualify, investigate and erase members."""

@@ -1,0 +1,1 @@
+"""Commands that run, check, size, back up and restore agents."""

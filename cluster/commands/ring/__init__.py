@@ -1,0 +1,1 @@
+"""`tallyring ring` and its subcommands."""

@@ -1,0 +1,1 @@
+"""`tallyring demo` and `tallyring rebuild`."""

@@ -1,0 +1,1 @@
+"""The simulated game of `tallyring try`. Start reading at `game.py`."""

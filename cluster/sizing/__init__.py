@@ -1,0 +1,1 @@
+"""The calculation behind `tallyring size`. Start reading at `estimate.py`."""
