@@ -18,7 +18,6 @@ from agent.store.lists.folder import lists_folder
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.chaos import disks
-from tests.chaos.deletions import DELETED, EXPIRED
 from tests.chaos.layout import Layout, region_of
 
 UPLOAD_S = 2
@@ -74,10 +73,6 @@ def _difference(agent: LocalAgent, layout: Layout, store: Path, scratch: Path) -
         shutil.rmtree(scratch, ignore_errors=True)
     after, keys = disks.cells_of(agent), before.keys() | restored.keys()
     wrong = [key for key in keys if before.get(key) == after.get(key) != restored.get(key)]
-    # A chain keeps deleted lists until the next full backup. The restored marks delete them again.
-    for key in [key for key in wrong if not key[1] and key in restored]:
-        if disks.boards_losing_lists({key: restored[key]}, [after]) & {EXPIRED, DELETED}:
-            wrong.remove(key)
     if not wrong:
         return ""
     key = min(wrong)

@@ -12,7 +12,7 @@ import aiohttp
 
 from agent.api.http.send_once import send_once
 from cluster.local_ring.ring import RingError
-from tests.chaos.boards import BESTS, BOARDS, COLUMNS, COUNTERS, DECIMALS, LATEST, POINT, SUMS
+from tests.chaos.boards import BESTS, COUNTERS, LATEST, SUMS
 from tests.chaos.ledger import Key, Ledger, Outcome
 
 REQUEST_S = 2.0  # then a write is in doubt
@@ -86,8 +86,6 @@ class Client:
             (self._several, 10),
             (self._best, 10),
             (self._latest, 10),
-            (self._decimals, 5),
-            (self._columns, 5),
         ]
         calls, weights = [kind for kind, _ in kinds], [weight for _, weight in kinds]
         timeout = aiohttp.ClientTimeout(total=REQUEST_S)
@@ -128,19 +126,6 @@ class Client:
         """The agent's hybrid clock gives the time, so that the last write of a client stands."""
         key = self._ledger.key(LATEST, "latest", "latest", owner=self._owner)
         return await self._score(key, self._chance.randint(0, SCORE_MAX))
-
-    async def _decimals(self) -> bool:
-        key = self._ledger.key(DECIMALS, "decimals", "sum", grows=False)
-        return await self._add(key, self._amount() * self._chance.choice((1, 1, -1)))
-
-    async def _columns(self) -> bool:
-        key = self._ledger.key(COLUMNS, "columns", "sum", grows=False)
-        difference = self._amount() * self._chance.choice((1, -1))
-        return await self._add(key, self._chance.choice((0, 1, 3)) * POINT + difference)
-
-    async def _add(self, key: Key, amount: int) -> bool:
-        body = {"member": key.member, "add": BOARDS[key.board].shown(amount)}
-        return await self._send([key], [amount], f"/v1/boards/{key.board}/entries", body)
 
     def _amount(self) -> int:
         return self._chance.randint(1, AMOUNT_MAX)

@@ -16,11 +16,9 @@ import aiohttp
 
 from cluster.expected import BoardSpec
 from cluster.expected_windows import Window
-from tests.chaos import schedules
 from tests.chaos.clients import REQUEST_S, request
 from tests.chaos.finals_judge import Contest, Played, Served
 from tests.chaos.ledger import Ledger, Outcome
-from tests.chaos.rewards_judge import REWARDS, groups_of, rewards_text
 
 SEASON = "season:s"
 SEASON_MS = 1_500
@@ -30,14 +28,10 @@ OUTAGE_NUMBER = 10 * CONTESTS_MAX  # above the numbers of the contests during th
 LEAD_S = (0.0, 3.0)  # from the definition to the start
 ENDING_S = 0.6  # mean time from the close to a reset or retirement: about that of certification
 MEMBERS = (1, 2, 8, 8, 8)  # with few members, a shard is really empty
-END_SHIFTS_MS = (0, -500, 0, 500, 0, 0)  # in turn: from a season's end to the one it starts with
-CHEATER_EVERY = 5  # contests
-REVIEWS = ("", "approved", "", "approved", "held")  # in turn; a cheater's contest has none
 SCORE_MAX = 5  # so that members of different shards tie
 READ_S = 0.04
 LAST_READ_S = 10.0  # a timeout of these reads would count as missing final standings
-FEED_S = 0.2
-FEED_LIMIT = 5
+OUTAGE_READ_S = 0.2
 RECENT = 8  # contests that get most of the reads
 
 
@@ -54,8 +48,6 @@ class Contests:
         self._seed = seed
         self._closed: list[Contest] = []
         self.all: list[Contest] = []
-        self.feed: list[dict[str, Any]] = []
-        self._cursor: dict[str, str] = {}  # one for all agents
 
     async def play(self, seconds: float, until: Callable[[], bool]) -> None:
         """Start contests until `until()`, and finish them. `seconds` is the length of the run."""
@@ -94,7 +86,7 @@ class Contests:
             for region in present:
                 url, served = self._urls[region][0], None
                 while served is None or not served.absent:
-                    await asyncio.sleep(FEED_S)
+                    await asyncio.sleep(OUTAGE_READ_S)
                     served = await _read(session, contest, region, url, "")
 
     async def _play_one(self, session: aiohttp.ClientSession, number: int) -> None:
@@ -103,23 +95,15 @@ class Contests:
         players = chance.sample(agents, chance.choice((1, 1, len(agents))))
         path = f"/v1/boards/{contest.spec.name}"
         url = self._urls[players[0]][0] + path
-        shift_ms = END_SHIFTS_MS[number % len(END_SHIFTS_MS)]
-        outcome, _ = await request(
-            session, "PUT", url, _definition(contest.spec, contest, shift_ms)
-        )
+        outcome, _ = await request(session, "PUT", url, _definition(contest.spec, contest))
         if outcome is Outcome.REFUSED:
             return
-        if shift_ms and outcome is Outcome.OK:
-            await request(session, "PATCH", url, _definition(contest.spec, contest))
         self.all.append(contest)
-        if decoys := schedules.decoys(contest, SCORE_MAX):
-            await request(session, "POST", f"{url}/entries?partial=true", {"entries": decoys})
         await asyncio.gather(
             *(
                 self._enter(session, contest, f"p{number}-{index}", chance.choice(players), chance)
                 for index in range(chance.choice(MEMBERS))
-            ),
-            self._cheat(session, contest, number),
+            )
         )
         await _sleep_until(contest.window.end_ms)
         self._closed.append(contest)
@@ -136,20 +120,6 @@ class Contests:
             outcome, _ = await request(session, "DELETE", url)
         contest.ending = "" if outcome is Outcome.REFUSED else ending
 
-    async def _cheat(self, session: aiohttp.ClientSession, contest: Contest, number: int) -> None:
-        """In some contests, enter a member that every region has disqualified."""
-        if number % CHEATER_EVERY:
-            return
-        chance, member = Random(f"{self._seed} cheater {number}"), f"p{number}-99"
-        path = f"/v1/boards/{contest.spec.name}/windows/{contest.window.id}/disqualifications"
-        await _sleep_until(contest.window.start_ms)
-        for urls in self._urls.values():
-            outcome, _ = await request(session, "PUT", f"{urls[0]}{path}/{member}", {})
-            if outcome is not Outcome.OK:
-                return
-        contest.disqualified.add(member)
-        await self._enter(session, contest, member, chance.choice([*self._urls]), chance)
-
     async def _enter(
         self,
         session: aiohttp.ClientSession,
@@ -163,8 +133,6 @@ class Contests:
         await _sleep_until(at_ms)
         url = f"{self._urls[agent][0]}/v1/boards/{contest.spec.name}/entries"
         body: dict[str, Any] = {"member": member, contest.spec.number_field: score, "at": at_ms}
-        if contest.has_rewards and groups_of(member):
-            body["groups"] = groups_of(member)
         outcome, _ = await request(session, "POST", url, body)
         self._ledger.count(agent, outcome)
         contest.entries[member] = Played(agent, score, at_ms, outcome)
@@ -174,7 +142,6 @@ class Contests:
         """Read final standings at every agent, in every way, until the block ends."""
         async with asyncio.TaskGroup() as group:
             readers = [group.create_task(self._watch(agent)) for agent in self._urls]
-            readers.append(group.create_task(self._follow_feed()))
             yield
             for reader in readers:
                 reader.cancel()
@@ -190,45 +157,9 @@ class Contests:
                 query = chance.choice(("", "generation=0", "generation=0&format=jsonl"))
                 url = chance.choice(self._urls[agent])
                 contest = chance.choice(pool)
-                await _approve(
-                    session, contest, url, await _read(session, contest, agent, url, query)
-                )
+                await _read(session, contest, agent, url, query)
                 if contest.served and contest.entries:
                     await _look_up(session, contest, agent, url, chance.choice([*contest.entries]))
-
-    async def _follow_feed(self) -> None:
-        chance = Random(f"{self._seed} feed")
-        async with _session() as session:
-            while True:
-                await asyncio.sleep(FEED_S)
-                await self._read_feed(session, chance.choice(chance.choice([*self._urls.values()])))
-
-    async def _read_feed(self, session: aiohttp.ClientSession, url: str) -> int | None:
-        """Read the next page of the feed; returns its length, or None after a failure."""
-        page = await _get(session, f"{url}/v1/finals", {"limit": str(FEED_LIMIT), **self._cursor})
-        if page is None:
-            return None
-        self.feed += page["finals"]
-        boards = {final["board"] for final in page["finals"]}
-        for contest in self.all:
-            if contest.review and not contest.approvals_sent and contest.spec.name in boards:
-                contest.listed_early = True
-        self._cursor = {"cursor": page["next"]}
-        return len(page["finals"])
-
-    async def finish_feed(self) -> bool:
-        """Read the feed to its end at the first agent; returns whether that was possible.
-
-        Approvals are repeated first, because a replaced disk may have had the only copy.
-        """
-        agent, (url, *_) = next(iter(self._urls.items()))
-        async with _session(LAST_READ_S) as session:
-            approved = [
-                await _approve(session, each, url, each.last.get(agent)) for each in self.all
-            ]
-            while (length := await self._read_feed(session, url)) == FEED_LIMIT:
-                pass
-        return length is not None and all(approved)
 
     async def read_last(self, contests: list[Contest]) -> None:
         """Read these contests at every agent, into their `last`."""
@@ -249,36 +180,18 @@ def _draw(number: int, chance: Random) -> Contest:
     start_ms = round((time.time() + chance.uniform(*LEAD_S)) * 1000)
     end_ms = start_ms + SEASON_MS
     window = Window(SEASON, "season", start_ms, end_ms, SEASON_MS, None, end_ms)
-    if number % 3 == 2:
-        window = schedules.occurrence(start_ms)
-    contest = Contest(spec, window, has_deadline=number % 2 == 1, has_rewards=number % 4 < 2)
-    contest.review = REVIEWS[number % len(REVIEWS)]
-    return contest
+    return Contest(spec, window, has_deadline=number % 2 == 1)
 
 
-def _definition(spec: BoardSpec, contest: Contest, shift_ms: int = 0) -> dict[str, Any]:
+def _definition(spec: BoardSpec, contest: Contest) -> dict[str, Any]:
     start, end = (
         datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="milliseconds")
-        for ms in (contest.window.start_ms, contest.window.end_ms + shift_ms)
+        for ms in (contest.window.start_ms, contest.window.end_ms)
     )
     season = {"name": SEASON, "start": start, "end": end, "grace": "0s"}
     if contest.has_deadline:
         season["certify_after"] = "0s"
-    definition = spec.document() | {"windows": [season], **(REWARDS if contest.has_rewards else {})}
-    if contest.review:
-        definition["review"] = "manual"
-    return schedules.repeating(contest, definition, SCORE_MAX)
-
-
-async def _approve(
-    session: aiohttp.ClientSession, contest: Contest, url: str, served: Served | None
-) -> bool:
-    """Approve served final standings if the contest is to be released; False if that failed."""
-    if contest.review == "approved" and served is not None and not served.generation:
-        contest.approvals_sent += 1
-        path = f"/v1/boards/{contest.spec.name}/windows/{contest.window.id}/approve?generation=0"
-        return (await request(session, "POST", url + path, {"hash": served.hash}))[0] is Outcome.OK
-    return True
+    return spec.document() | {"windows": [season]}
 
 
 async def _read(
@@ -300,22 +213,14 @@ async def _read(
     return served
 
 
-async def _get(session: aiohttp.ClientSession, url: str, query: Mapping[str, str]) -> Any:
-    """The JSON of a successful response; otherwise None."""
-    try:
-        async with session.get(url, params=query) as response:
-            return await response.json() if response.status == 200 else None
-    except (aiohttp.ClientError, TimeoutError):
-        return None
-
-
 async def _look_up(
     session: aiohttp.ClientSession, contest: Contest, agent: str, url: str, member: str
 ) -> None:
     """Request a member's certified row and record it."""
     path = f"/v1/boards/{contest.spec.name}/windows/{contest.window.id}/final/{member}"
-    if row := await _get(session, url + path, {"generation": "0"}):
-        lookup = row["hash"], row["rank"], member, row["score"], row["total"], rewards_text(row)
+    outcome, row = await request(session, "GET", f"{url}{path}?generation=0")
+    if outcome is Outcome.OK:
+        lookup = row["hash"], row["rank"], member, row["score"], row["total"]
         contest.lookups.setdefault(lookup, agent)
 
 
@@ -343,7 +248,6 @@ def _served(head: dict[str, Any], rows: list[Any], total: int, *, conflict: bool
         conflict,
         tuple(certificate["without"]) if certificate["mode"] == "deadline" else (),
         len(certificate["agents"]),
-        tuple(map(rewards_text, rows)),
     )
 
 

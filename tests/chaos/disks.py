@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
-from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, board_name, decode_space
+from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, decode_space
 from agent.replica.checkpoints import Checkpoint
 from agent.store.flush import replay
 from agent.store.journal import segments
@@ -24,7 +24,6 @@ from agent.store.lists.folder import list_files, lists_folder
 from agent.store.lock import DATABASE
 from agent.store.token import FILE as TOKEN
 from cluster.local_ring.agent import LocalAgent
-from tests.chaos.deletions import DELETED, EXPIRED
 from tests.chaos.ledger import Cell, Loss
 
 BUSY_S = 10.0
@@ -177,9 +176,6 @@ def _false_claims(databases: Iterable[tuple[str, Path]]) -> list[str]:
                 if seq <= vv.get(inc, 0) and (mine is None or mine[0] < value):
                     space = decode_space(key[0])
                     board = "?" if space is None else space.board
-                    about = board_name(key[1]) if key[0] == MARKS_SPACE else board
-                    if mine is None and about in (EXPIRED, DELETED):
-                        continue  # each agent deletes their cells in its own time
                     has = "nothing" if mine is None else mine[0]
                     claims.append(
                         f"{name} claims commit {vv[inc]} of {inc:x}; {other} has {board}"

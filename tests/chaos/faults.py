@@ -14,7 +14,7 @@ from pathlib import Path
 from agent.config import AgentSection
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
-from tests.chaos import disks, leagues
+from tests.chaos import disks
 from tests.chaos.boards import BOARDS, COUNTERS
 from tests.chaos.layout import Layout, region_of
 from tests.chaos.ledger import Ledger
@@ -26,7 +26,7 @@ EVIDENCE_S = 8.0  # a cut or a full disk lasts until it refused something, at mo
 POLL_S = 0.02
 LOOK_S = 0.2
 SLOW_START_S = 10.0
-DEFINED = {*BOARDS, leagues.BOARD} - {COUNTERS}
+DEFINED = BOARDS.keys() - {COUNTERS}
 
 
 def available() -> list[Fault]:
@@ -213,10 +213,10 @@ class Injector:
                 return False
             await self._end(step)
             kept = await asyncio.to_thread(disks.copied_cells, agent, copy)
-            if may_lose := await self._note_loss(agent, kept):
-                await asyncio.to_thread(put, agent, copy)
+            await self._note_loss(agent, kept)
+            await asyncio.to_thread(put, agent, copy)
         await self._start(step.agent)
-        return may_lose
+        return True
 
     async def _wipe(self, step: Step) -> bool:
         agent = self._ring[step.agent]
@@ -224,11 +224,11 @@ class Injector:
             if not await self._others_know(agent, joined=True):
                 return False
             await self._end(step)
-            if may_lose := await self._note_loss(agent, {}):
-                await asyncio.to_thread(disks.empty, agent)
+            await self._note_loss(agent, {})
+            await asyncio.to_thread(disks.empty, agent)
         await asyncio.sleep(step.seconds)
         await self._start(step.agent)
-        return may_lose
+        return True
 
     def _other_replicas(self, agent: LocalAgent) -> list[LocalAgent]:
         names = self._layout.replicas_of(agent.name)
@@ -253,20 +253,14 @@ class Injector:
             await asyncio.sleep(LOOK_S)
         return False
 
-    async def _note_loss(self, agent: LocalAgent, kept: disks.Cells) -> bool:
-        """Record which cells only this disk has, before they are removed.
-
-        Returns False instead if they include a list of the league: all later tiers depend on it.
-        """
+    async def _note_loss(self, agent: LocalAgent, kept: disks.Cells) -> None:
+        """Record which cells only this disk has, before they are removed."""
         now_s = asyncio.get_running_loop().time()  # what is sent from now on is on no disk yet
         others = self._other_replicas(agent)
         gone = await asyncio.to_thread(disks.cells_of, agent)
         held = [await asyncio.to_thread(disks.cells_of, other) for other in others]
-        if leagues.BOARD in disks.boards_losing_lists(gone, [kept, *held]):
-            return False
         self._ledger.disk_changed(disks.loss_of(region_of(agent.name), now_s, gone, [kept, *held]))
         await self.check_claims(f"before {agent.name}'s disk is changed")
-        return True
 
     async def check_claims(self, when: str) -> None:
         """Record a problem if an agent claims writes that it does not have."""

@@ -33,7 +33,6 @@ class Served(NamedTuple):
     """Final standings as an agent returned them. rows: rank, member and score.
 
     absent, agreed: the agents that a deadline left out, and the number that certified it.
-    rewards: each row's band and groups (rewards_judge.py).
     """
 
     generation: int
@@ -44,21 +43,17 @@ class Served(NamedTuple):
     conflict: bool = False
     absent: tuple[str, ...] = ()
     agreed: int = 0
-    rewards: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
 class Contest:
     """One contest, with everything that was sent to it and read from it.
 
-    has_deadline: whether its season has `certify_after`. has_rewards: bands and groups.
+    has_deadline: whether its season has `certify_after`.
     ending: `reset` or `retire`, if that request may have been applied.
     served: each distinct response, with the agent that returned it first.
     last: each agent's response after convergence; None if it has no final standings.
-    lookups: each distinct hash, rank, member, score, total and rewards, with its first agent.
-    disqualified: in every region, before their entry was sent.
-    review: for a board with manual review, whether its window is `approved` or stays `held`.
-    listed_early: the feed listed it before any approval was sent.
+    lookups: each distinct hash, rank, member, score and total, with its first agent.
     """
 
     spec: BoardSpec
@@ -69,12 +64,7 @@ class Contest:
     served: dict[Served, str] = field(default_factory=dict)
     last: dict[str, Served | None] = field(default_factory=dict)
     reads: int = 0
-    has_rewards: bool = False
-    lookups: dict[tuple[str, int, str, int, int, str], str] = field(default_factory=dict)
-    disqualified: set[str] = field(default_factory=set)
-    review: str = ""
-    approvals_sent: int = 0
-    listed_early: bool = False
+    lookups: dict[tuple[str, int, str, int, int], str] = field(default_factory=dict)
 
 
 def wrong_finals(contest: Contest, losses: Collection[Loss]) -> Iterator[str]:
@@ -85,6 +75,10 @@ def wrong_finals(contest: Contest, losses: Collection[Loss]) -> Iterator[str]:
         for problem in _wrong_rows(contest, served, losses):
             ending = f" ({contest.ending})" if contest.ending else ""
             yield f"{agent} served the final of {contest.spec.name}{ending} {problem}"
+        rows = {(*row, served.total) for row in served.rows}
+        for (hash_, *row), source in contest.lookups.items():
+            if hash_ == served.hash and not served.generation and tuple(row) not in rows:
+                yield f"{source} returned a WRONG LOOKUP in {contest.spec.name}: {row}"
     for (_, version), known in hashes.items():
         if len(known) > 1:
             short = ", ".join(sorted(each[:12] for each in known))
@@ -96,8 +90,6 @@ def _wrong_rows(contest: Contest, served: Served, losses: Collection[Loss]) -> I
     # A reset follows the last response, so only a delayed request can reach the next generation.
     outcomes = (Outcome.INDEFINITE,) if served.generation else (Outcome.OK, Outcome.INDEFINITE)
     allowed = {member for member, entry in contest.entries.items() if entry.outcome in outcomes}
-    if not served.generation:
-        allowed -= contest.disqualified
     if members - allowed:
         yield f"with members that it must not have: {sorted(members - allowed)}"
         return
@@ -142,7 +134,7 @@ def _required(contest: Contest, losses: Collection[Loss]) -> set[str]:
         member
         for member, entry in contest.entries.items()
         if entry.outcome is Outcome.OK and not _lost(losses, contest.spec.name, member)
-    } - contest.disqualified
+    }
 
 
 def _lost(losses: Collection[Loss], board: str, member: str) -> bool:

@@ -13,7 +13,6 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from agent.crdt.slot import COUNTER_KINDS, Kind, incarnation_of
-from tests.chaos.histories import History, possible_scores
 from tests.chaos.ledger import Cell, Key, Ledger, Loss, Outcome
 
 SHOWN_MAX = 20
@@ -50,7 +49,6 @@ def judge(
     values: Mapping[tuple[str, str], int],
     cells: Mapping[Cell, int],
     incs: Collection[str],
-    histories: Collection[History] = (),
 ) -> Judgement:
     """Check the final values of all keys.
 
@@ -58,7 +56,6 @@ def judge(
         values: by board and member, as every region shows it; missing where no region shows it.
         cells: the final `major` of each cell that a loss names.
         incs: the incarnations that agents write as at the end, hexadecimal.
-        histories: the members that were corrected, imported, discounted or retracted.
     """
     made = Judgement()
     lost_of = _lost_amounts(ledger, cells, incs, made)
@@ -73,10 +70,7 @@ def judge(
                 _judge_best(key, value, ledger.losses, made)
             case _:
                 _judge_latest(key, value, ledger.losses, made)
-    for history in histories:
-        _judge_history(history, values.get((history.board, history.member)), ledger.losses, made)
-    written = ledger.keys.keys() | {(history.board, history.member) for history in histories}
-    for board, member in values.keys() - written:
+    for board, member in values.keys() - ledger.keys.keys():
         made.other += 1
         made.note(f"{board} {member}: is shown, but no client wrote it")
     return made
@@ -152,21 +146,6 @@ def _wrong(value: int, least: int, most: int, text: str, made: Judgement) -> Non
     else:
         made.other += 1
         made.note(f"IMPOSSIBLE: {text}")
-
-
-def _judge_history(
-    history: History, value: int | None, losses: list[Loss], made: Judgement
-) -> None:
-    made.keys += 1
-    made.acknowledged += sum(each.outcome is Outcome.OK for each in history.operations)
-    possible = possible_scores(history, losses)
-    if value not in possible:
-        made.other += 1
-        expected = " or ".join(sorted(map(str, possible))) or "other responses"
-        made.note(
-            f"IMPOSSIBLE: {history.board} {history.member} shows {value}, expected {expected},"
-            f" after: {'; '.join(map(str, history.operations))}"
-        )
 
 
 def _judge_best(key: Key, value: int | None, losses: list[Loss], made: Judgement) -> None:

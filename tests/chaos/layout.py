@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from agent.shards import shard_of
-
 
 @dataclass(frozen=True, slots=True)
 class Layout:
@@ -41,11 +39,6 @@ class Layout:
     def replicas_of(self, agent: str) -> list[str]:
         """The agents that run the same shards as an agent, including itself."""
         return [other for other in self.agents if self.shards_of(other) == self.shards_of(agent)]
-
-    def agent_storing(self, region: str, member: str) -> str:
-        """The agent that runs a member's shard in a region."""
-        shard = shard_of(member.encode(), self.shards)
-        return self.agents_in(region)[shard * self.machines // self.shards]
 
 
 def region_of(agent: str) -> str:

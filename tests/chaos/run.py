@@ -17,31 +17,22 @@ from redis.exceptions import RedisError
 
 from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
-from cluster.expected_windows import DAY_MS, EVER, windows_at
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing, RingError
-from tests.chaos import deletions, disks
+from tests.chaos import disks
 from tests.chaos.backups import judge_backups, new_store, settings_for
 from tests.chaos.boards import BOARDS, COUNTERS
 from tests.chaos.clients import Client, read_on
 from tests.chaos.contests import Contests
 from tests.chaos.faults import Injector
 from tests.chaos.finals_judge import Contest, unsettled_final, wrong_finals
-from tests.chaos.groups import GROUPED, Moves
-from tests.chaos.histories import History
 from tests.chaos.judge import SHOWN_MAX, Judgement, judge
 from tests.chaos.layout import Layout, region_of
-from tests.chaos.leagues import Season
 from tests.chaos.ledger import Ledger, Outcome
-from tests.chaos.merges import MERGED, Merges
-from tests.chaos.operators import Operator
-from tests.chaos.past_imports import IMPORTED, PastImports
 from tests.chaos.plan import Fault, Step, draw
-from tests.chaos.profiles import Renames
 from tests.chaos.ranks import RankServer
 from tests.chaos.rebuilds import FixedBoards
-from tests.chaos.rewards_judge import wrong_feed, wrong_rewards
 
 LOGGED_FAULTS = {
     "a traceback": "Traceback (most recent call last)",
@@ -115,7 +106,6 @@ class Options:
 class Report:
     """The result of a run.
 
-    at_ms: the date of all dated entries outside contests: yesterday, so that no clock precedes it.
     folder: the ring's files and logs; None if they were deleted.
     """
 
@@ -123,13 +113,6 @@ class Report:
     folder: Path | None = None
     plan: list[Step] = field(default_factory=list)
     ledger: Ledger = field(default_factory=Ledger)
-    at_ms: int = field(default_factory=lambda: (time.time_ns() // 10**6 // DAY_MS - 1) * DAY_MS)
-    histories: list[History] = field(default_factory=list)
-    renames: Renames = field(default_factory=Renames)
-    merges: Merges = field(default_factory=Merges)
-    past: PastImports = field(default_factory=PastImports)
-    moves: Moves = field(default_factory=Moves)
-    season: Season = field(default_factory=Season)
     fixed: FixedBoards = field(default_factory=FixedBoards)
     contests: list[Contest] = field(default_factory=list)
     wrong_finals: list[str] = field(default_factory=list)
@@ -224,16 +207,13 @@ async def _run(
     async with AsyncExitStack() as parts:
         ring, servers = await _started(layout, folder, store, parts)
         say(f"{options.regions} regions are running, in {ring.folder}")
-        specs = (*BOARDS.values(), GROUPED, MERGED, IMPORTED)
-        await ring.define(spec for spec in specs if spec.name != COUNTERS)
+        await ring.define(spec for spec in BOARDS.values() if spec.name != COUNTERS)
         await report.fixed.fill([each.first_url for each in ring.agents.values()], layout.shards)
-        await report.season.define(next(iter(ring.agents.values())).url, options.seconds)
         readers = {
             region_of(name): await parts.enter_async_context(LocalReader(ring[name]))
             for name in layout.one_agent_per_region
             if options.clients > READER_CLIENT
         }
-        await deletions.define(ring[layout.agents[0]].url)
         injector = Injector(ring, layout, servers, report.ledger, folder / "copies")
         watched.now = injector.now
         watched.began_s, watched.phase = time.monotonic(), "injecting faults"
@@ -255,14 +235,6 @@ async def _run(
                 await _certify_by_deadline(ring, contests, report, say)
         await _judge_finals(contests, report)
         if report.converged_s is not None:
-            sources = [ring[name] for name in layout.one_agent_per_region]
-            report.problems += await report.renames.judge(report.ledger, sources)
-            report.problems += await report.moves.judge(report.ledger, sources)
-            report.problems += await report.season.judge(report.ledger, sources)
-            first_urls = [each.first_url for each in sources]
-            report.problems += await deletions.judge(report.ledger, first_urls)
-            report.problems += await report.merges.judge(report.ledger, first_urls)
-            report.problems += await report.past.judge(report.ledger, first_urls)
             report.problems += await _judge_readers(ring, readers, report)
             if store is not None:
                 watched.phase = "restoring backups"
@@ -323,11 +295,6 @@ async def _strike(
         index = number % layout.machines
         return {name: ring[layout.agents_in(name)[index]].first_url for name in layout.regions}
 
-    operators = [
-        Operator(report.ledger, layout, urls(number), number, options.seed, report.at_ms)
-        for number in range(options.regions)
-    ]
-
     def until() -> bool:
         return ended
 
@@ -344,14 +311,6 @@ async def _strike(
         servers = [(region_of(name), agent.first_url) for name, agent in ring.agents.items()]
         for region, url in servers + [(region, each.url) for region, each in readers.items()]:
             group.create_task(report.fixed.run(report.ledger, region, url, options.seed, until))
-        for operator in operators:
-            group.create_task(operator.run(until))
-        group.create_task(report.renames.run(report.ledger, urls(0), options.seed, until))
-        group.create_task(report.moves.run(report.ledger, urls(1), options.seed, until))
-        group.create_task(report.season.run(report.ledger, urls(0), options.seed, until))
-        group.create_task(report.merges.run([*urls(1).values()], options.seed, until))
-        group.create_task(report.past.run([*urls(1).values()], options.seed, until))
-        group.create_task(deletions.run(urls(0).values(), until))
         group.create_task(contests.play(options.seconds, until))
         try:
             await injector.run(report.plan, say)
@@ -359,7 +318,6 @@ async def _strike(
         finally:
             ended = True
     report.problems += report.fixed.problems
-    report.histories = [history for operator in operators for history in operator.histories]
 
 
 async def _revive(ring: LocalRing, report: Report) -> None:
@@ -392,10 +350,8 @@ async def _judge(ring: LocalRing, report: Report) -> None:
             try:
                 why = await _unsettled(session, agents)
                 if not why:
-                    values = await _scores(session, agents[0].first_url, report.at_ms)
-                    report.verdict = await check_everything(
-                        sources, _expectation(values, report.at_ms)
-                    )
+                    values = await _scores(session, agents[0].first_url)
+                    report.verdict = await check_everything(sources, _expectation(values))
                     if report.verdict.equal:
                         report.converged_s = time.monotonic() - ended_s
             except UNREADABLE as error:
@@ -403,7 +359,7 @@ async def _judge(ring: LocalRing, report: Report) -> None:
             await asyncio.sleep(POLL_S)
         if report.converged_s is None:
             report.problems.append(f"the regions did not converge in {CONVERGE_S:.0f} s: {why}")
-            judged, values = await _what_is_shown(session, agents, report.at_ms)
+            judged, values = await _what_is_shown(session, agents)
         for agent in agents:
             report.alarms |= await _alarms(session, agent)
     if not values:
@@ -417,9 +373,7 @@ async def _judge(ring: LocalRing, report: Report) -> None:
         for agent in agents
         for shard in range(len(agent.databases))
     }
-    report.judgement = await asyncio.to_thread(
-        judge, report.ledger, values, cells, incs, report.histories
-    )
+    report.judgement = await asyncio.to_thread(judge, report.ledger, values, cells, incs)
 
 
 async def _judge_readers(
@@ -433,7 +387,7 @@ async def _judge_readers(
             deadline_s, why = time.monotonic() + CERTIFY_S, "its scores differ from an agent's"
             while time.monotonic() < deadline_s:
                 try:
-                    shown, expected = [await _scores(session, url, report.at_ms) for url in urls]
+                    shown, expected = [await _scores(session, url) for url in urls]
                     if shown == expected:
                         break
                 except UNREADABLE as error:
@@ -471,15 +425,12 @@ async def _judge_finals(contests: Contests, report: Report) -> None:
     while True:
         await contests.read_last([each for each in unsettled if unsettled_final(each, losses)])
         unsettled = [contest for contest in unsettled if unsettled_final(contest, losses)]
-        has_feed = await contests.finish_feed()
-        if (has_feed and not unsettled) or time.monotonic() > deadline_s:
+        if not unsettled or time.monotonic() > deadline_s:
             break
         await asyncio.sleep(POLL_S)
     report.wrong_finals = [
         *(text for contest in contests.all for text in wrong_finals(contest, losses)),
         *(unsettled_final(contest, losses) for contest in unsettled),
-        *(text for contest in contests.all for text in wrong_rewards(contest)),
-        *wrong_feed(contests.all, contests.feed),
     ]
 
 
@@ -502,35 +453,32 @@ async def _unsettled(session: aiohttp.ClientSession, agents: list[LocalAgent]) -
     return ""
 
 
-async def _scores(
-    session: aiohttp.ClientSession, server: str, at_ms: int
-) -> dict[tuple[str, str], int]:
-    """All scores that the server at a URL shows in the windows of `at_ms`, by board and member.
+async def _scores(session: aiohttp.ClientSession, server: str) -> dict[tuple[str, str], int]:
+    """All scores that the server at a URL shows, by board and member.
 
     Raises:
         LookupError: a board is not served.
     """
     scores: dict[tuple[str, str], int] = {}
-    for board, spec in BOARDS.items():
-        (window,) = windows_at(spec.windows, at_ms)
-        first = f"{server}/v1/boards/{board}/entries?window={window.id}&limit={PAGE}"
+    for board in BOARDS:
+        first = f"{server}/v1/boards/{board}/entries?limit={PAGE}"
         url: str | None = first
         while url is not None:
             page = await _get(session, url)
             if page is None:
                 raise LookupError(f"{server} does not serve {board}")
-            scores |= {(board, row["member"]): spec.stored(row["score"]) for row in page["entries"]}
+            scores |= {(board, row["member"]): row["score"] for row in page["entries"]}
             url = page["next"] and f"{first}&cursor={page['next']}"
     return scores
 
 
 async def _what_is_shown(
-    session: aiohttp.ClientSession, agents: list[LocalAgent], at_ms: int
+    session: aiohttp.ClientSession, agents: list[LocalAgent]
 ) -> tuple[LocalAgent, dict[tuple[str, str], int]]:
     """The first agent that serves all boards, with its scores; no scores where none does."""
     for agent in agents:
         with suppress(*UNREADABLE):
-            return agent, await _scores(session, agent.first_url, at_ms)
+            return agent, await _scores(session, agent.first_url)
     return agents[0], {}
 
 
@@ -554,15 +502,11 @@ async def _get(session: aiohttp.ClientSession, url: str) -> Any:
         return await response.json() if response.status == 200 else None
 
 
-def _expectation(values: Mapping[tuple[str, str], int], at_ms: int) -> Expectation:
+def _expectation(values: Mapping[tuple[str, str], int]) -> Expectation:
     """Expect in every region the scores that one region shows."""
-    scored = {board for board, _ in values}
-    # The checker reads an empty board in the window `all`, so it must have one.
-    expected = Expectation(
-        {name: spec for name, spec in BOARDS.items() if name in scored or spec.windows == EVER}
-    )
+    expected = Expectation(BOARDS)
     for (board, member), score in values.items():
-        expected.count(Entry(board, member, score, at_ms))
+        expected.count(Entry(board, member, score, at_ms=0))
         if board == COUNTERS:
             expected.count_counter(member, score)
     return expected
@@ -592,10 +536,6 @@ def document(report: Report) -> dict[str, Any]:
         "impossible": judgement.other,
         "wrong_reads": ledger.wrong_reads,
         "rank_reads": dict(report.fixed.counts),
-        "histories": len(report.histories),
-        "profiles": len(report.renames.writes),
-        "grouped": len(report.moves.entries),
-        "league_windows": len(report.season.played),
         "finals": {
             "contests": len(report.contests),
             "certified": sum(bool(contest.served) for contest in report.contests),

@@ -6,8 +6,6 @@ from unittest import mock
 import pytest
 
 from agent.crdt import group
-from tests.chaos.groups import Move, Moves
-from tests.chaos.ledger import Outcome
 from tests.simulator import simulate
 
 pytestmark = pytest.mark.slow
@@ -50,21 +48,3 @@ def test_the_oracle_detects_faults(function, fault, problem):
     with mock.patch.object(group, function, fault):
         reports = (simulate(seed, theme="boards") for seed in range(508, 528))
         assert any(problem in each for report in reports for each in report.problems)
-
-
-def test_the_chaos_judge_detects_wrong_groups():
-    first = Move(1, 10, {"country": "A", "league": "x"}, Outcome.OK)
-    moves = Moves({"m": [first, Move(2, 20, {"country": "B"}, Outcome.INDEFINITE)]})
-
-    def wrong(score, *groups, lost=()):
-        return moves.wrong({group: [(1, "m", score)] for group in ("", *groups)}, lost)
-
-    assert not wrong(1, "country:A", "league:x/1-1")
-    assert not wrong(3, "country:B", "league:x/1-1")
-    assert not wrong(2, "country:B", lost={"m"})
-    assert wrong(3, "country:A", "league:x/1-1")
-    assert wrong(1, "country:A", "league:x/1-1", "league:x/2-1")
-    assert wrong(1, "country:A")
-    assert wrong(2, "country:B")
-    rows = [(rank, f"m{5 - rank}", 0) for rank in range(1, 5)]
-    assert "4 members" in Moves().wrong({"": rows, "league:x/1-1": rows}, ())[0]

@@ -1,18 +1,14 @@
-"""The chaos oracles reject wrong final standings, corrections, imports and results."""
+"""The chaos judge rejects wrong final standings."""
 
 import pytest
 
 from cluster.expected import BoardSpec
 from cluster.expected_windows import ALL
-from tests.chaos.boards import BEST_OF, CORRECTED
 from tests.chaos.finals_judge import Contest, Played, Served, unsettled_final, wrong_finals
-from tests.chaos.histories import Action, History, Operation, possible_scores
 from tests.chaos.ledger import Loss, Outcome
-from tests.chaos.rewards_judge import wrong_feed
 
 ROWS = ((1, "ann", 5), (2, "bob", 3))
 WHOLE = Served(0, 0, "aa", 2, ROWS)
-SUM, BEST, LATEST = CORRECTED.values()
 
 
 def contest_with(*responses):
@@ -78,66 +74,8 @@ def test_final_is_eventually_served_everywhere_unless_abandoned(ending, served, 
     assert (not unsettled_final(contest, [])) == settled
 
 
-def history_of(board, text):
-    """Parse operations of the form `AGENT ACTION NUMBER-OR-TARGET RESPONSE`; `?` is indefinite."""
-    history = History(board, "m")
-    for agent, action, number, response in map(str.split, text.split(",")):
-        fields = {"number": int(number)} if number.isdigit() else {"target": number}
-        if response == "?":
-            fields["outcome"] = Outcome.INDEFINITE
-        elif response != "-":
-            fields["reported"] = int(response)
-        history.operations.append(Operation(Action(action), agent, **fields))
-    return history
-
-
-@pytest.mark.parametrize(
-    ("board", "text", "scores"),
-    [
-        (SUM, "eu entry 1 1, us set 100 1", {100}),
-        (SUM, "eu entry 1 1, us set 100 -", {101}),
-        (SUM, "eu entry 1 1, eu set 100 -", set()),
-        (SUM, "eu entry 1 1, us set 100 ?", {1, 100, 101}),
-        (SUM, "eu set 100 -, us set 200 -", {200}),
-        (SUM, "eu entry 1 1, eu remove 0 1", {None}),
-        (SUM, "eu import 100 -, us import 100 -, us entry 4 104", {104}),
-        (SUM, "eu entry 1 1, us entry 2 2, us discount eu 1, eu discount eu 1", {2}),
-        (SUM, "eu entry 1 1, eu discount eu 1, us set 100 1", {100}),
-        (SUM, "eu entry 1 1, eu discount eu 2", set()),
-        (SUM, "eu entry 1 1, us set 100 1, eu discount eu 1", {100}),
-        (SUM, "eu entry 1 1, eu set 100 1, eu entry 4 104, eu discount eu 4", {100}),
-        (BEST, "eu set 100 -, us entry 300 300, eu entry 200 200", {200, 300}),
-        (BEST, "eu set 100 -, us entry 300 300, eu set 200 100", {200}),
-        (LATEST, "eu entry 300 300, us import 500 -", {300}),
-        (LATEST, "eu entry 300 300, us remove 0 -", {None}),
-        (BEST_OF, "eu entry 1 1, us entry 4 4, us import 2 -, eu entry 4 5", {6}),
-        (BEST_OF, "eu entry 1 1, us entry 4 4, us import 2 -, eu retract 4 -", {3}),
-    ],
-)
-def test_possible_scores(board, text, scores):
-    assert possible_scores(history_of(board, text), []) == scores
-
-
-def test_only_a_lost_cell_of_the_member_excuses_an_operation():
-    history = history_of(SUM, "eu set 100 -")
-    assert possible_scores(history, loss(SUM, "m")) == {100, None}
-    assert possible_scores(history, loss(SUM, "other")) == {100}
-
-
-@pytest.mark.parametrize(
-    ("review", "is_listed", "is_early", "problems"),
-    [
-        ("approved", True, False, 0),
-        ("approved", False, False, 1),
-        ("approved", True, True, 1),
-        ("held", False, False, 0),
-        ("held", True, False, 1),
-    ],
-)
-def test_feed_lists_a_reviewed_window_only_after_its_approval(
-    review, is_listed, is_early, problems
-):
+@pytest.mark.parametrize(("rank", "total", "problems"), [(2, 2, 0), (1, 2, 1), (2, 3, 1)])
+def test_lookup_equals_the_row_of_the_list(rank, total, problems):
     contest = contest_with(WHOLE)
-    contest.last, contest.review, contest.listed_early = {"us": WHOLE}, review, is_early
-    item = {"board": "b", "window": ALL.id, "generation": 0, "version": 0, "id": "1"}
-    assert len([*wrong_feed([contest], [item] * is_listed)]) == problems
+    contest.lookups[WHOLE.hash, rank, "bob", 3, total] = "eu"
+    assert len([*wrong_finals(contest, [])]) == problems

@@ -31,7 +31,6 @@ async def test_nothing_acknowledged_is_lost_or_doubled_under_chaos() -> None:
     assert report.judgement.acknowledged > 0
     assert report.ledger.reads > 0
     assert document(report)["rank_reads"]["right"] > 0
-    assert any(history.operations for history in report.histories)
     assert any(contest.entries for contest in report.contests)
     planned = {step.fault for step in report.plan}
     assert planned == set(available())

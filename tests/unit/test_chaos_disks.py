@@ -1,4 +1,4 @@
-"""The chaos judge of leagues accepts a correct season and names each kind of mistake."""
+"""Chaos excuses only what was really lost with a disk."""
 
 from types import SimpleNamespace
 
@@ -14,36 +14,10 @@ from agent.boards.finals.protocol import (
 from agent.crdt.slot import Kind
 from agent.crdt.space import Space, encode_space
 from tests.chaos import disks
-from tests.chaos.disks import FINAL_ROWS, boards_losing_lists
-from tests.chaos.leagues import BOARD, Season, Served
-from tests.oracles.leagues import Seated
+from tests.chaos.disks import FINAL_ROWS, boards_losing_lists, majors_of
+from tests.unit.core_agents import DAILY, TODAY, three
 
-FIRST = [(Seated("ann", "bronze/1-1", 5), "up"), (Seated("bob", "bronze/1-1", 3), None)]
-SECOND = [(Seated("ann", "silver/1-1", 1), None)]
-
-
-def wrong(first=FIRST, second=SECOND, tier="silver", lost=()):
-    season = Season()
-    season.played.update({"w1": {"ann", "bob"}, "w2": {"ann"}})
-    return season.wrong(Served({"w1": first, "w2": second}, {"ann": tier, "bob": "bronze"}), lost)
-
-
-def test_correct_season_passes_even_without_lost_entries():
-    assert wrong() == wrong(first=FIRST[:1], lost={"bob"}) == []
-
-
-@pytest.mark.parametrize(
-    ("mistake", "problem"),
-    [
-        ({"first": FIRST[:1]}, "not certified with ['bob']"),
-        ({"second": [(Seated("ann", "", 1), None)]}, "WITHOUT SEATS"),
-        ({"second": [(Seated("ann", "bronze/1-1", 1), None)]}, "seated in bronze"),
-        ({"second": [(SECOND[0][0], "up")]}, "WRONG MOVES"),
-        ({"tier": "gold"}, "has the tier gold"),
-    ],
-)
-def test_mistake_is_named(mistake, problem):
-    assert problem in wrong(**mistake)[0]
+BOARD = "b"
 
 
 def test_only_the_last_copy_of_a_certified_list_counts_as_lost():
@@ -71,3 +45,10 @@ def test_a_copied_disk_has_only_the_lists_that_its_marks_name(kind, tmp_path, mo
     assert disks.cells_of(agent) == cells
     kept = disks.copied_cells(agent, tmp_path / "copy")
     assert cells.keys() - kept.keys() == {(0, b"", b"", FINAL_ROWS + later)}
+
+
+def test_a_later_window_does_not_lower_a_slot():
+    agent, _ = three(DAILY, names="ab")
+    counts = {TODAY: 2, "day:2026-12-01": 1}
+    cells = {(0, agent.space("b", day), b"ann", b"+1"): (n, 0, b"") for day, n in counts.items()}
+    assert majors_of(cells) == {("b", "ann", b"+1"): 2}
