@@ -16,13 +16,13 @@ from typing import Any
 from bench import workload
 from bench.figures import Figure
 from bench.load import percentile_ms
+from bench.local_reader import LocalReader
 from bench.mix import P99_AIMS, RANK, WRITE
 from bench.rig import Rig
 from bench.scale import Scale
 from bench.usage import tree_cpu_s
 from bench.workload import POLL_S, call
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 
 LAYOUTS = {"agent": "one agent", "ring": "two regions of two shards"}

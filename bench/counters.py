@@ -14,11 +14,11 @@ from tallyring import Client
 from bench import requests, workload
 from bench.figures import Aim, Figure
 from bench.load import Clients, Load, LoadError
+from bench.rank_servers import Server, start_server
 from bench.rig import Rig
 from bench.usage import suspended
 from bench.workload import AGENT
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.rank_servers import Server, start_server
 
 ROUNDS = 3
 TURN = 2.5  # in multiples of `Scale.seconds`

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.postgres_service import TIE_BITS, WINDOWS
+from bench.rank_servers import Server, start_server
 from bench.workload import SCORE_STEP, SCORES, call
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import Server, start_server
 
 # Debian keeps the server's programs out of the path.
 PLACES = "/usr/lib/postgresql/*/bin"

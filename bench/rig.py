@@ -10,8 +10,8 @@ from typing import Any, TypeAlias
 
 from bench.figures import Figure
 from bench.load import Clients
+from bench.rank_servers import Server, start_server
 from bench.scale import FULL, Scale
-from cluster.local_ring.rank_servers import Server, start_server
 
 
 class Rig(AsyncExitStack):

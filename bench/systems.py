@@ -20,11 +20,11 @@ from bench.delayed_ring import REGIONS, delay_links, start_agent_of
 from bench.figures import Figure
 from bench.game_process import GameServer
 from bench.load import Clients
+from bench.local_reader import LocalReader
 from bench.mix import Mix, Played, Target, play
 from bench.rig import Rig
 from bench.usage import StolenTime, cpu_s_of, listener_of, suspended, tree_cpu_s
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.reader import LocalReader
 
 KEYS_MAX = 200_000  # stored before the first round, one per player
 SHARD, READER, RECEIVER, VALKEY, OTHERS = "shard", "reader", "receiver", "Valkey", "others"

@@ -27,12 +27,11 @@ from agent.ranks.keys import Keys
 from agent.shards import shard_of
 from agent.store.journal import SUFFIX
 from agent.store.lock import DATABASE
-from bench import requests
+from bench import rank_servers, requests
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import Clients, Driven, Load
 from bench.rig import Rig
-from cluster.local_ring import rank_servers
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.latency import until_included
 from cluster.local_ring.ring import LocalRing

@@ -27,10 +27,10 @@ from bench.design_load.lone_shard import REGION, first_member, start_lone_shard
 from bench.figures import Aim, Figure
 from bench.load import Clients, LoadError
 from bench.mix import NEIGHBORS, P99_AIMS, PER_RESULT, RANK, TOP, Mix, Target, pooled
+from bench.rank_servers import PRIMARIES, Server, cluster
 from bench.rig import Rig
 from bench.scale import Scale
 from bench.systems import READER, VALKEY, Round, System, note_of, with_readers
-from cluster.local_ring.rank_servers import PRIMARIES, Server, cluster
 
 ESTIMATED, EXACT, COUNTRY = "estimated ranks", "exact ranks", "ranks in a country"
 QUERIES = {

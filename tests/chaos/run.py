@@ -15,10 +15,10 @@ from typing import Any
 import aiohttp
 from redis.exceptions import RedisError
 
+from bench.local_reader import LocalReader
 from cluster.checker.scores import Verdict, check_everything
 from cluster.expected import Entry, Expectation
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing, RingError
 from tests.chaos import disks
 from tests.chaos.backups import judge_backups, new_store, settings_for

@@ -6,9 +6,9 @@ import pytest
 import pytest_asyncio
 from redis import Redis
 
+from bench.rank_servers import start_server
 from cluster.commands.common.api import Api
 from cluster.commands.common.terminal import CommandError
-from cluster.local_ring.rank_servers import start_server
 from tests.compatibility.agent_process import ROOT, Agent, wait_for
 from tests.compatibility.finals_history import MONDAY, noon
 from tests.integration.api.test_api_auth import TOKENS

@@ -13,7 +13,7 @@ from tallyring import AsyncClient, Client, Entry, RateLimited, TallyringError
 from agent.api import player_reads
 from agent.api.player_reads import PlayerReads
 from agent.errors import Refused
-from cluster.local_ring.reader import LocalReader
+from bench.local_reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.api_rig import page as settled_page
 from tests.integration.fixtures.api_rig import running_api

@@ -24,7 +24,7 @@ from agent.backups.catalog import complete_backups, ring_objects
 from agent.entry import rfc3339, time_ms
 from agent.limits import TIME_MS_MAX
 from agent.store.backup import write_backup
-from cluster.local_ring.reader import LocalReader
+from bench.local_reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli

@@ -17,9 +17,9 @@ from tallyring.redis import AsyncReader, layout
 from agent.ranks import keys
 from agent.ranks.url_options import check_url
 from agent.region.abbreviation import rounded
+from bench.rank_servers import cluster, sentinels, start_server
 from cluster.commands.operations.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import cluster, sentinels, start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api.test_tls import write_pair
 from tests.integration.clients.test_ties_readers import TRY_LATER, go, javascript, python_here, run

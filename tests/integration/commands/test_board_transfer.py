@@ -16,10 +16,10 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
+from bench.rank_servers import start_server
 from cluster.commands.common.api import Api
 from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer import group_columns, importing, live_rows, retries
-from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli

@@ -6,8 +6,8 @@ import pytest
 import pytest_asyncio
 from redis.asyncio import Redis
 
+from bench.rank_servers import start_server
 from cluster.commands.common.api import Api
-from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.regions_rig import SETTINGS

@@ -15,8 +15,8 @@ from aiohttp.test_utils import RawTestServer
 
 from agent.api.call import runs_on_readers
 from agent.api.routes import ROUTES
+from bench.rank_servers import start_server
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_install import get, running
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import ask

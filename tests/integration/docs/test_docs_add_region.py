@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from agent.config import load
+from bench.rank_servers import start_server
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_proxies import CONFIG, CREDENTIALS
 from tests.integration.docs.test_docs_recipes import Terminal
 from tests.unit.documents import ROOT, fences, page

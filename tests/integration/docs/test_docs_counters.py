@@ -9,7 +9,7 @@ from datetime import datetime
 import pytest
 from tallyring import Client
 
-from cluster.local_ring.reader import LocalReader
+from bench.local_reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.examples import run_example
 from tests.integration.fixtures.projection_rig import valkey

@@ -16,8 +16,8 @@ import aiohttp
 import pytest
 
 from agent.ranks.embedded import as_agent
+from bench.rank_servers import start_server
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
 from tests.integration.docs.test_docs_recipes import Terminal, scripts
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.proxy_rig import DEBIAN_LIMITS, NGINX_BUILDS, reverse_proxy

@@ -12,8 +12,8 @@ from tallyring.redis import AsyncReader
 from agent.ranks.embedded import USER
 from agent.ranks.keys import Keys
 from agent.ranks.primary import SLOTS
+from bench.rank_servers import start_server
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.barrier import settled

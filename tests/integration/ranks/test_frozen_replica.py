@@ -11,8 +11,8 @@ import pytest
 from agent.ranks.embedded import as_agent
 from agent.ranks.rank_store import RankStore
 from agent.ranks.replica_health import ReplicaHealth
-from cluster.local_ring.rank_servers import KINDS, RankServers, start_server
-from cluster.local_ring.reader import LocalReader
+from bench.local_reader import LocalReader
+from bench.rank_servers import KINDS, RankServers, start_server
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.command_rig import Cli

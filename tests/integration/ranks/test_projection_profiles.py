@@ -18,7 +18,7 @@ from agent.repair.redis_scrubber import RedisScrubber
 from agent.replica.collection import ForgetNames
 from agent.replica.profiles import ProfileChange, SetProfiles
 from agent.replica.ring_changes import Announce
-from cluster.local_ring.rank_servers import start_server
+from bench.rank_servers import start_server
 from tests.integration.fixtures.projection_rig import dying, rig
 from tests.waiting import eventually
 

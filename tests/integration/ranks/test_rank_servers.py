@@ -13,7 +13,7 @@ from agent.errors import Unavailable
 from agent.projection.status import Phase
 from agent.ranks.primary import Servers
 from agent.replica.ring_changes import Announce, CaughtUp
-from cluster.local_ring.rank_servers import KINDS, RankServers, Server
+from bench.rank_servers import KINDS, RankServers, Server
 from tests.integration.fixtures.projection_rig import Rig, rig
 from tests.integration.fixtures.rank_servers_rig import fail, hand_over, move_slot, strict_scripts  # noqa: F401 -- strict_scripts is a fixture
 

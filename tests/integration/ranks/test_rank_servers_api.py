@@ -10,7 +10,7 @@ import pytest_asyncio
 from redis.asyncio import Redis
 
 from agent.store.manual_clock import ManualClock
-from cluster.local_ring.rank_servers import KINDS, RankServers
+from bench.rank_servers import KINDS, RankServers
 from tests.integration.api import test_api_reads
 from tests.integration.fixtures.api_rig import Api, is_ready, running_api
 from tests.integration.fixtures.rank_servers_rig import strict_scripts  # noqa: F401 -- a fixture

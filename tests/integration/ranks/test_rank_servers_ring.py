@@ -16,8 +16,8 @@ import pytest
 from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
 from agent.ranks.profiles import profile_keys
+from bench.rank_servers import KINDS, RankServers
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.rank_servers import KINDS, RankServers
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.local_ring_rig import answer, send

@@ -13,8 +13,8 @@ from tallyring.redis.connection import Connection
 from agent.ranks.client import explain
 from agent.ranks.rank_store import RankStore
 from agent.ranks.url_options import check_url
+from bench.rank_servers import start_server
 from cluster.commands.operations.certificate_authority import create_authority, issue
-from cluster.local_ring.rank_servers import start_server
 from tests.integration.api.test_tls import write_pair
 from tests.integration.ranks.test_connection import client_of, copy, listening
 

@@ -14,7 +14,7 @@ from agent.ranks.identity_marker import read_identity_marker
 from agent.ranks.outliers import read_outliers
 from agent.ranks.primary import Servers
 from agent.repair.redis_compare import WindowComparer, compare_keys
-from cluster.local_ring.rank_servers import KINDS, start_server
+from bench.rank_servers import KINDS, start_server
 from tests.integration.fixtures.projection_rig import rig
 from tests.waiting import eventually
 

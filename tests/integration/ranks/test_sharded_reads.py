@@ -27,7 +27,7 @@ from agent.ranks.samples import (
 )
 from agent.ranks.scripts import RANKS
 from agent.shards import name_of_shard, shard_of
-from cluster.local_ring import rank_servers
+from bench import rank_servers
 from tests.integration.fixtures.projection_rig import NOW_MS, no_times
 
 SHARDS = 8

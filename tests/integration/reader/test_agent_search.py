@@ -10,10 +10,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from bench.local_reader import LocalReader
+from bench.rank_servers import start_server
 from cluster.commands.operations.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, members
 from tests.integration.fixtures.tls_rig import strict_context

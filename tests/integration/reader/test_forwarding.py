@@ -8,8 +8,8 @@ import pytest_asyncio
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
+from bench.local_reader import LocalReader
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import ask
 from tests.waiting import eventually

@@ -15,8 +15,8 @@ from redis.asyncio import Redis
 
 from agent.api.call import runs_on_readers
 from agent.api.routes import ROUTES
+from bench.local_reader import LocalReader
 from cluster.commands.finals.export import verify
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.chaos.ranks import RankServer
 from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, assert_no_traceback

@@ -15,7 +15,7 @@ from agent.region.waiting import deadline, shown_after
 from agent.service.dispatch import dispatch
 from agent.service.ranks import ShowMember, show_member
 from agent.service.tokens import LOOPBACK
-from cluster.local_ring.rank_servers import start_server
+from bench.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import members
 

@@ -8,9 +8,9 @@ from functools import partial
 import aiohttp
 import pytest
 
-from cluster.local_ring import rank_servers
+from bench import rank_servers
+from bench.local_reader import LocalReader
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api.test_api_auth import TOKENS
 from tests.integration.docs.test_docs_recipes import Terminal, scripts

@@ -17,8 +17,8 @@ from agent.reader.services import reader_services
 from agent.service.counters import AddToCounter, CounterAdd, add_to_counter
 from agent.service.dispatch import dispatch
 from agent.service.tokens import LOOPBACK, read_tokens
-from cluster.local_ring import rank_servers
-from cluster.local_ring.reader import LocalReader
+from bench import rank_servers
+from bench.local_reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.api.test_api_auth import TOKENS, token
 from tests.integration.fixtures.local_ring_rig import members

@@ -10,8 +10,8 @@ import aiohttp
 from tallyring import Client
 
 from agent.ranks.staleness import STALE_S
-from cluster.local_ring.rank_servers import start_server
-from cluster.local_ring.reader import LocalReader
+from bench.local_reader import LocalReader
+from bench.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.either_client import following, needs_node, python, typescript
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, ask, members, process_at

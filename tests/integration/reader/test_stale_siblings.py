@@ -7,8 +7,8 @@ from functools import partial
 
 import aiohttp
 
-from cluster.local_ring.rank_servers import start_server
-from cluster.local_ring.reader import LocalReader
+from bench.local_reader import LocalReader
+from bench.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, assert_no_traceback
 from tests.waiting import eventually

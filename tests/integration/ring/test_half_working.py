@@ -8,8 +8,8 @@ import aiohttp
 import pytest
 from redis.asyncio import Redis
 
-from cluster.local_ring.rank_servers import start_server
-from cluster.local_ring.reader import LocalReader
+from bench.local_reader import LocalReader
+from bench.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.either_client import background

@@ -21,9 +21,9 @@ import aiohttp
 import pytest
 from redis.asyncio import Redis
 
+from bench.local_reader import LocalReader
+from bench.rank_servers import start_server
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.rank_servers import start_server
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.either_client import (

@@ -15,8 +15,8 @@ from agent.gossip.peer_connection import SUSPECT_S, PeerConnection
 from agent.gossip.ring_secret import read_secrets
 from agent.replica.exchange import Boot, Sender
 from agent.shards import shard_of
+from bench.local_reader import LocalReader
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.console_rig import CHROMIUM, running_browser

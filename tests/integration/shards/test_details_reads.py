@@ -13,7 +13,7 @@ from agent.entry import rfc3339
 from agent.ranks.client import RankClient
 from agent.ranks.profiles import READ_PROFILES, profile_keys
 from agent.ranks.scripts import RANKS
-from cluster.local_ring import rank_servers
+from bench import rank_servers
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, members, send
 from tests.integration.shards.test_region_reads import Region, expected_rows

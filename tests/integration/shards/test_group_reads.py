@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from cluster.local_ring import rank_servers
+from bench import rank_servers
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS
 from tests.integration.shards.test_region_reads import Region, expected_rows, rows

@@ -14,7 +14,7 @@ from agent.entry import rfc3339
 from agent.ranks.client import RankClient
 from agent.ranks.keys import watermark_in
 from agent.ranks.profiles import fetch_profiles, profile_keys
-from cluster.local_ring import rank_servers
+from bench import rank_servers
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, members, process_at, send
 from tests.integration.shards.test_shards import SHARDS
