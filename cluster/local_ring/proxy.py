@@ -431,7 +431,9 @@ class Proxy:
             pass  # by `stop`; Python 3.11 would leave the connection of a cancelled task open
         finally:
             reset(writer)
-            with suppress(OSError):
+            # `stop` can also cancel this wait, or an earlier one for the same future.
+            # Python 3.11 logs an error for a handler that ends as cancelled.
+            with suppress(OSError, asyncio.CancelledError):
                 await writer.wait_closed()
             self._handlers.discard(task)
 

@@ -6,13 +6,13 @@ import asyncio
 import fcntl
 import sys
 import termios
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 import pytest
 import uvloop
 
-from cluster.local_ring.proxy import HELD_BYTES_MAX, Direction, Proxy
+from cluster.local_ring.proxy import ACCEPT_ITERATIONS, HELD_BYTES_MAX, Direction, Proxy
 from tests.waiting import eventually
 
 POLL_S = 0.002
@@ -319,6 +319,34 @@ async def test_stop_ends_everything_and_start_takes_the_same_address() -> None:
         async with dial(proxy) as (new_reader, new_writer):
             new_writer.write(b"back")
             assert await new_reader.readexactly(4) == b"back"
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+async def test_stop_while_a_connection_closes_reports_no_error(is_reset: bool) -> None:
+    """Closing takes several iterations of the loop, and `stop` may cancel it in any of them."""
+    loop, errors = asyncio.get_running_loop(), []
+    loop.set_exception_handler(lambda _, context: errors.append(context))
+    for head_start in range(-ACCEPT_ITERATIONS, 15):
+        async with link(Upstream(echo=True)) as proxy, dial(proxy) as (reader, writer):
+            writer.write(b"x")
+            await reader.readexactly(1)
+            await asyncio.gather(
+                call_after(-head_start, proxy.cut if is_reset else writer.close),
+                stop_after(head_start, proxy),
+            )
+            assert (errors, proxy.open_connections) == ([], 0)
+
+
+async def call_after(iterations: int, function: Callable[[], None]) -> None:
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    function()
+
+
+async def stop_after(iterations: int, proxy: Proxy) -> None:
+    for _ in range(iterations):
+        await asyncio.sleep(0)
+    await proxy.stop()
 
 
 async def test_a_slow_reader_holds_the_sender_back() -> None:
