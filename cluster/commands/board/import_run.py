@@ -20,6 +20,7 @@ from agent.entry import Score
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.terminal import (
     CommandError,
+    Progress,
     confirm,
     is_interactive,
     plural,
@@ -42,7 +43,6 @@ from cluster.commands.transfer.redis_access import database_id, is_redis_url, ma
 from cluster.commands.transfer.redis_source import RedisSource, Selection
 from cluster.commands.transfer.reshaping.stage import Stage
 from cluster.commands.transfer.reshaping.step import InputFile, Reshaper
-from cluster.commands.transfer.retries import Progress
 from cluster.commands.transfer.spool import Spool, temporary_database
 from cluster.commands.transfer.validation import Validator
 from cluster.tables.errors import InputError

@@ -8,16 +8,18 @@ from __future__ import annotations
 import json
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from pathlib import Path
 from typing import Any, TypeVar
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 import click
+from urllib3 import BaseHTTPResponse
 
+from cluster.commands.common import http
+from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import (
     CommandError,
     Table,
@@ -71,27 +73,23 @@ class Api:
         path: str,
         body: Any = None,
         query: dict[str, Any] | None = None,
-        **options: dict[str, str],
+        headers: dict[str, str] | None = None,
     ) -> dict[str, Any]:
         """Send one request and return its JSON answer; query values of None are left out.
-
-        `options` may hold `headers`.
 
         Raises:
             CommandError: the agent can't be reached, or answered with a problem document.
         """
-        with (
-            self._request(method, path, body, query or {}, **options) as response,
-            self._reading(method),
-        ):
-            answer = json.loads(response.read())
-        if not isinstance(answer, dict):
-            raise CommandError(
-                f"unexpected response from {self.url}; check that it is a Tallyring agent"
-            )
-        if response.status >= 400:
-            raise _problem(response.status, answer)
-        return answer
+        with self._request(method, path, body, query or {}, headers or {}) as response:
+            return self._document(method, response)
+
+    def pages(self, path: str, cursor: str | None = None, **query: Any) -> Iterator[dict[str, Any]]:
+        """Follow `next` to the end of a list, retrying temporary errors."""
+        while True:
+            page = with_retries(partial(self.get, path, **query, cursor=cursor))
+            yield page
+            if (cursor := page["next"]) is None:
+                return
 
     def download(
         self,
@@ -106,12 +104,7 @@ class Api:
             CommandError: as `send`, also where it ended early: some of it may have been taken.
         """
         with self._request("GET", path, None, query, headers) as response:
-            self._check(response)
-            while True:
-                with self._reading():
-                    data = response.read1(READ_BYTES)
-                if not data:
-                    return
+            while data := response.read1(READ_BYTES):
                 take(data)
 
     def listen(
@@ -125,103 +118,80 @@ class Api:
         Raises:
             CommandError: as `send`, or nothing was heard for 30 s.
         """
-        with self._request("GET", path, None, query) as response:
-            self._check(response)
-            name = ""
-            while True:
-                with self._reading():
-                    line = response.readline()
-                if not line:
-                    return
-                field, _, value = line.decode().rstrip("\n").partition(": ")
-                if field == "event":
-                    name = value
-                elif field == "data":
-                    take(name, json.loads(value))
+        with self._request("GET", path, None, query, {}) as response:
+            name, unfinished = b"", b""
+            while data := response.read1(READ_BYTES):
+                *lines, unfinished = (unfinished + data).split(b"\n")
+                for line in lines:
+                    field, _, value = line.partition(b": ")
+                    if field == b"event":
+                        name = value
+                    elif field == b"data":
+                        take(name.decode(), json.loads(value))
 
+    @contextmanager
     def _request(
-        self,
-        method: str,
-        path: str,
-        body: Any,
-        query: dict[str, Any],
-        headers: dict[str, str] | None = None,
-    ) -> HTTPResponse:
-        """Send a request, and return the answer as far as its headers."""
-        connection, prefix = self._connected()
+        self, method: str, path: str, body: Any, query: dict[str, Any], headers: dict[str, str]
+    ) -> Iterator[BaseHTTPResponse]:
+        """Send a request, and yield a successful response. Any failure is a CommandError."""
         params = urlencode({name: value for name, value in query.items() if value is not None})
+        url = self.url.rstrip("/") + (f"{path}?{params}" if params else path)
         # An operator wants the present state, not a cached one.
-        headers = {"Cache-Control": "no-cache", "Connection": "close", **(headers or {})}
+        headers = {"Cache-Control": "no-cache", **headers}
         if self.token:
             headers["Authorization"] = f"Bearer {_clean_token(self.token)}"
         if body is not None:
             headers["Content-Type"] = "application/json"
-        with self._reading(method):
-            try:
-                connection.request(
-                    method,
-                    f"{prefix}{path}?{params}" if params else prefix + path,
-                    None if body is None else json.dumps(body),
-                    headers,
+            body = json.dumps(body).encode()
+        try:
+            with http.exchange(
+                method, url, body, headers, silence_s=self.silence_s, tls=self.tls
+            ) as response:
+                if response.status >= 400:
+                    raise _problem(response.status, self._document(method, response))
+                if response.status >= 300:
+                    raise CommandError(
+                        f"{self.url} redirects to {response.headers.get('Location')}",
+                        "pass the new address with --url",
+                    )
+                yield response
+        except http.HttpError as error:
+            raise self._failure(method, error) from None
+
+    def _document(self, method: str, response: BaseHTTPResponse) -> dict[str, Any]:
+        with suppress(ValueError):
+            if isinstance(document := json.loads(response.read()), dict):
+                return document
+        raise CommandError(
+            f"unexpected response from {self.url}{_doubt(method)}: HTTP {response.status} without"
+            " a JSON object",
+            "check that it is a Tallyring agent",
+        )
+
+    def _failure(self, method: str, error: http.HttpError) -> CommandError:
+        match error:
+            case http.UrlError():
+                return CommandError(
+                    f"--url: {self.url!r} is not an http:// or https:// URL",
+                    f"for example {DEFAULT_URL}",
                 )
-                response = connection.getresponse()
-            except (OSError, HTTPException):
-                connection.close()
-                raise
-        if 300 <= response.status < 400:  # not followed: the token is for this address only
-            response.close()
-            moved = response.headers["Location"]
-            raise CommandError(
-                f"{self.url} redirects to {moved}", "pass the new address with --url"
-            )
-        return response
-
-    def _connected(self) -> tuple[HTTPConnection, str]:
-        """A connection to the agent, and the path of its URL."""
-        try:
-            connection, prefix = connection_to(self.url, self.silence_s, tls=self.tls)
-        except ValueError:
-            raise CommandError(
-                f"--url: {self.url!r} is not an http:// or https:// URL",
-                f"for example {DEFAULT_URL}",
-            ) from None
-        try:
-            connection.connect()
-        except ssl.SSLError as error:
-            from agent.tls import describe
-
-            raise CommandError(
-                f"cannot connect to {self.url}: {describe(error)}",
-                "check --url and the agent's certificate; pass a private CA with --ca-file",
-            ) from None
-        except (OSError, UnicodeError) as error:  # the latter for a host that can't be a name
-            reason = getattr(error, "strerror", None) or error
-            raise NoAgentError(
-                f"cannot connect to {self.url}: {reason}",
-                "start an agent with 'tallyring agent --config FILE', or set --url or"
-                " TALLYRING_URL",
-            ) from None
-        return connection, prefix
-
-    @contextmanager
-    def _reading(self, method: str = "GET") -> Iterator[None]:
-        """Turn errors of a connection into a CommandError; of a change, it may have been made."""
-        doubt = "" if method == "GET" else " (the request may have been applied)"
-        try:
-            yield
-        except TimeoutError:
-            raise CommandError(
-                f"{self.url} did not respond within {self.silence_s:.0f} s{doubt}", HANGS
-            ) from None
-        except (OSError, HTTPException, ValueError) as error:
-            raise CommandError(f"unexpected response from {self.url}{doubt}: {error}") from None
-
-    def _check(self, response: HTTPResponse) -> None:
-        """Raise the problem that an agent sent instead of a stream."""
-        if response.status >= 400:
-            with self._reading():
-                answer = json.loads(response.read())
-            raise _problem(response.status, answer if isinstance(answer, dict) else {})
+            case http.ConnectError():
+                return NoAgentError(
+                    f"cannot connect to {self.url}: {error}",
+                    "start an agent with 'tallyring agent --config FILE', or set --url or"
+                    " TALLYRING_URL",
+                )
+            case http.TlsError():
+                return CommandError(
+                    f"cannot connect to {self.url}: {error}",
+                    "check --url and the agent's certificate; pass a private CA with --ca-file",
+                )
+            case http.SilenceError():
+                return CommandError(
+                    f"{self.url} did not respond within {self.silence_s:.0f} s{_doubt(method)}",
+                    HANGS,
+                )
+        return CommandError(f"unexpected response from {self.url}{_doubt(method)}: {error}")
 
     def show(self, answer: dict[str, Any], table: Callable[[], Table | str]) -> None:
         """Print an answer: as JSON with `--json`, else as a table or a line."""
@@ -235,26 +205,8 @@ class Api:
             show_table(shown)
 
 
-def connection_to(
-    url: str, silence_s: float, source_address: str = "", tls: ssl.SSLContext | None = None
-) -> tuple[HTTPConnection, str]:
-    """A connection to a URL's server, not opened yet, and the URL's path: a proxy may have one.
-
-    Raises:
-        ValueError: it is no http:// or https:// URL.
-    """
-    address = urlsplit(url)
-    kinds: dict[str, tuple[Callable[..., HTTPConnection], int]] = {
-        "http": (HTTPConnection, 80),
-        "https": (partial(HTTPSConnection, context=tls), 443),
-    }
-    if address.scheme not in kinds or not address.hostname:
-        raise ValueError(f"{url!r} is not an http:// or https:// URL")
-    kind, port = kinds[address.scheme]
-    source = (source_address, 0) if source_address else None
-    port = address.port or port  # without one http.client takes the end of an IPv6 address for it
-    connection = kind(address.hostname, port, timeout=silence_s, source_address=source)
-    return connection, address.path.rstrip("/")
+def _doubt(method: str) -> str:
+    return "" if method == "GET" else " (the request may have been applied)"
 
 
 def _clean_token(token: str) -> str:

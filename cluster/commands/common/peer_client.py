@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import ssl
-from contextlib import closing
-from http.client import HTTPException, IncompleteRead
 
 from agent.errors import ExchangeRefused
 from agent.gossip.frame import Frame
 from agent.gossip.peer_call import CONTENT_TYPE, Answer, Endpoint, PeerCall, check_size
 from agent.gossip.routing import combined, is_final, routes_to
 from agent.limits import PEER_MESSAGE_BYTES_MAX
-from agent.tls import describe
-from cluster.commands.common.api import connection_to
+from cluster.commands.common.http import HttpError, exchange
 
 
 def call_peer(
@@ -51,17 +48,20 @@ def call_peer(
 def _post(
     url: str, message: bytes, silence_s: float, source_address: str, tls: ssl.SSLContext | None
 ) -> Answer:
+    headers = {"Content-Type": CONTENT_TYPE}
     try:
-        connection, path = connection_to(url, silence_s, source_address, tls)
-        with closing(connection):
-            connection.request("POST", path, message, {"Content-Type": CONTENT_TYPE})
-            response = connection.getresponse()
+        with exchange(
+            "POST",
+            url,
+            message,
+            headers,
+            silence_s=silence_s,
+            tls=tls,
+            source_address=source_address,
+        ) as response:
             body = response.read(PEER_MESSAGE_BYTES_MAX + 1)
-            check_size(response.status, len(body))
-            if response.length:  # http.client says so only where it reads without a bound
-                raise IncompleteRead(body, response.length)
-    except TimeoutError:
-        raise ExchangeRefused("unreachable", f"no response within {silence_s:g} s") from None
-    except (OSError, HTTPException, ValueError) as error:
-        raise ExchangeRefused("unreachable", describe(error)) from error
-    return Answer(response.status, response.headers.get_content_type(), body)
+    except HttpError as error:
+        raise ExchangeRefused("unreachable", str(error)) from error
+    check_size(response.status, len(body))
+    content_type = response.headers.get("Content-Type", "").partition(";")[0]
+    return Answer(response.status, content_type, body)

@@ -34,6 +34,7 @@ dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Preview the change without applying it."
 )
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
+Progress = Callable[[str, int, int], None]  # takes the stage, the work done and the total
 
 
 class CommandError(click.ClickException):
@@ -99,8 +100,8 @@ def file_errors() -> Iterator[None]:
 
 
 @contextmanager
-def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
-    """A progress bar on standard error, where that is a terminal; takes (stage, done, total).
+def progress_bar() -> Iterator[Progress]:
+    """A progress bar on standard error, where that is a terminal.
 
     An empty stage hides the bar until the next one, so that it does not overwrite a question.
     """
@@ -108,7 +109,8 @@ def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
         yield lambda _stage, _done, _total: None
         return
     from rich.console import Console
-    from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
+    from rich.progress import BarColumn, TextColumn, TimeRemainingColumn
+    from rich.progress import Progress as Bar
 
     columns = (
         TextColumn("{task.description}"),
@@ -116,7 +118,7 @@ def progress_bar() -> Iterator[Callable[[str, int, int], None]]:
         TextColumn("{task.percentage:>3.0f}%"),
         TimeRemainingColumn(),
     )
-    with Progress(*columns, console=Console(file=sys.stderr), transient=True) as bar:
+    with Bar(*columns, console=Console(file=sys.stderr), transient=True) as bar:
         task = bar.add_task("", total=None)
 
         def report(stage: str, done: int, total: int) -> None:

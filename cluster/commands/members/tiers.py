@@ -86,7 +86,7 @@ def import_tiers(
     The whole source is validated before anything is written. A member must not have two different
     tiers, and rows without a tier are skipped. Run an interrupted import again to finish it.
     """
-    from cluster.commands.transfer.retries import with_retries
+    from cluster.commands.common.http import with_retries
     from cluster.commands.transfer.spool import temporary_database
     from cluster.commands.transfer.tier_import import spool_tiers
 
@@ -123,13 +123,14 @@ def export_tiers(api: Api, board: str, league: str, output: Path) -> None:
 
     Members without a certified result or an assigned tier are in the first tier, and are omitted.
     """
-    from cluster.commands.transfer.listings import pages, write_rows
+    from agent.limits import PAGE_MEMBERS_MAX
+    from cluster.commands.transfer.listings import write_rows
 
     pending = False
 
     def rows() -> Iterator[dict[str, Any]]:
         nonlocal pending
-        for page in pages(api, _path(board, league)):
+        for page in api.pages(_path(board, league), limit=PAGE_MEMBERS_MAX):
             pending |= page["pending"]
             yield from page["tiers"]
 

@@ -12,8 +12,8 @@ import click
 
 from cluster.commands.common.api import Api, api_options, segment
 from cluster.commands.common.export_file import draft_of
+from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import lag_text, safe, say
-from cluster.commands.transfer.retries import with_retries
 
 STALE_MS = 60_000
 _UNESCAPED = re.compile(r"[^\x00-\x7e]")  # by `json.dumps` without `ensure_ascii`

@@ -10,9 +10,9 @@ from typing import Any
 import click
 
 from cluster.commands.common.api import Api, api_options, segment
+from cluster.commands.common.http import with_retries
 from cluster.commands.common.table_options import reader_options
 from cluster.commands.common.terminal import CommandError, Table, dry_run_option, plural, safe, say
-from cluster.commands.transfer.retries import with_retries
 
 NAMES_SHOWN = 10
 LAG_WARNING_MS = 10_000

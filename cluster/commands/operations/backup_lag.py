@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException
 
 import msgspec
+from yarl import URL
 
 from agent.config import Config
 from agent.errors import ConfigError
 from agent.gossip.ring_secret import read_secrets, shard_token
 from agent.region.shard_wire import LAG, PATH, SHARD, TIMEOUT_S
 from agent.store.backup_format import AsOf
+from cluster.commands.common.http import HttpError, exchange
 
 
 def wait_for_shards(configs: Sequence[Config], now_ms: int) -> list[AsOf | None]:
@@ -27,11 +27,12 @@ def _as_of(config: Config, now_ms: int) -> AsOf | None:
     try:
         secret = read_secrets(config.ring.secret_file)[0]
         token = shard_token(secret, config.agent.region, config.ring.name)
-        with closing(HTTPConnection(*config.listen, timeout=TIMEOUT_S)) as connection:
-            body, headers = msgspec.msgpack.encode([None]), {"Authorization": f"{SHARD} {token}"}
-            connection.request("POST", PATH + LAG, body, headers)
-            results = connection.getresponse().read()
+        host, port = config.listen
+        url = str(URL.build(scheme="http", host=host, port=port, path=PATH + LAG))
+        body, headers = msgspec.msgpack.encode([None]), {"Authorization": f"{SHARD} {token}"}
+        with exchange("POST", url, body, headers, silence_s=TIMEOUT_S) as response:
+            results = response.read()
         ((_, lags_ms),) = msgspec.msgpack.decode(results, type=list[tuple[bool, AsOf]])
-    except (ConfigError, OSError, HTTPException, ValueError):
+    except (ConfigError, OSError, HttpError, ValueError):
         return None
     return {region: None if ms is None else now_ms - ms for region, ms in lags_ms.items()}

@@ -12,8 +12,8 @@ from agent.boards.finals.rewards import Rewards, group_of
 from agent.crdt.group import is_division
 from agent.limits import PAGE_MEMBERS_MAX
 from cluster.commands.common.api import Api, segment
+from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.spool import temporary_database
 
 READS_MAX, TOP_MAX = 100, 100  # limits of POST /v1/ranks
@@ -154,22 +154,15 @@ def with_groups(
 
 def _group_pages(api: Api, where: Row, grouping: str) -> Iterator[Row]:
     """All pages of all groups. Their first pages share requests, because divisions are small."""
-    path, cursor = f"/v1/boards/{segment(where['board'])}", None
-    get = partial(api.get, window=where["window"])
-    while True:
-        listed = with_retries(
-            partial(get, f"{path}/groups/{segment(grouping)}", limit=GROUPS_AT_ONCE, cursor=cursor)
-        )
+    path = f"/v1/boards/{segment(where['board'])}"
+    pages = partial(api.pages, window=where["window"])
+    for listed in pages(f"{path}/groups/{segment(grouping)}", limit=GROUPS_AT_ONCE):
         reads = [where | {"group": each["group"], "limit": TOP_MAX} for each in listed["groups"]]
         for first in _results(api, reads):
-            page = first
-            yield page
-            while page["next"] is not None:
-                query = {"group": page["group"], "cursor": page["next"], "limit": PAGE_MEMBERS_MAX}
-                page = with_retries(partial(get, f"{path}/entries", **query))
-                yield page
-        if (cursor := listed["next"]) is None:
-            return
+            yield first
+            if cursor := first["next"]:
+                group = first["group"]
+                yield from pages(f"{path}/entries", cursor, group=group, limit=PAGE_MEMBERS_MAX)
 
 
 def _results(api: Api, reads: list[Row]) -> list[Row]:

@@ -1,28 +1,14 @@
-"""Reads the paged lists of the API, and writes rows in the formats that the importers read."""
+"""Writes rows in the formats that the importers read."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Container, Iterable, Iterator, Mapping
-from functools import partial
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 from agent.boards.score_text import to_text
-from agent.limits import PAGE_MEMBERS_MAX
-from cluster.commands.common.api import Api
-from cluster.commands.transfer.retries import with_retries
 from cluster.tables.text import csv_line, escape, json_cell
-
-
-def pages(api: Api, path: str) -> Iterator[dict[str, Any]]:
-    """Follow `next` to the end of a list, retrying temporary errors."""
-    cursor = None
-    while True:
-        page = with_retries(partial(api.get, path, limit=PAGE_MEMBERS_MAX, cursor=cursor))
-        yield page
-        if (cursor := page["next"]) is None:
-            return
 
 
 def write_rows(output: Path, header: Mapping[str, Any], rows: Iterable[dict[str, Any]]) -> int:

@@ -10,8 +10,8 @@ from typing import Any
 from agent.boards.bands import Band, band_of
 from agent.limits import PAGE_MEMBERS_MAX
 from cluster.commands.common.api import Api, segment
+from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, say
-from cluster.commands.transfer.retries import with_retries
 
 Row = dict[str, Any]
 

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from functools import partial
 
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import all_series
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.terminal import CommandError, plural
 from cluster.commands.transfer.live_rows import Row, stored_rows
-from cluster.commands.transfer.retries import with_retries
 
 KEEP_GUESTS = "pass --keep-guests to export each window as it is ranked"
 CAUSES_SHOWN = 10
@@ -50,21 +48,17 @@ class MergedGuests:
         return receivers
 
     def _transfers(self) -> Iterator[Row]:
-        path, cursor = f"/v1/boards/{segment(self._board)}/transfers", None
-        get = partial(self._api.get, path, generation=self._generation)
-        while True:
-            try:
-                page = with_retries(partial(get, cursor=cursor))
-            except CommandError as error:
-                if error.document.get("status") not in (403, 404):
-                    raise
-                raise CommandError(
-                    f"cannot read the merges of {self._board!r}: {error.message}",
-                    f"use an admin token and an agent newer than 0.10.0, or {KEEP_GUESTS}",
-                ) from None
-            yield from page["transfers"]
-            if (cursor := page["next"]) is None:
-                return
+        path = f"/v1/boards/{segment(self._board)}/transfers"
+        try:
+            for page in self._api.pages(path, generation=self._generation):
+                yield from page["transfers"]
+        except CommandError as error:
+            if error.document.get("status") not in (403, 404):
+                raise
+            raise CommandError(
+                f"cannot read the merges of {self._board!r}: {error.message}",
+                f"use an admin token and an agent newer than 0.10.0, or {KEEP_GUESTS}",
+            ) from None
 
     def _user_of(self, member: str) -> str | None:
         """The end of a chain of merges. If there is none, records the cause."""

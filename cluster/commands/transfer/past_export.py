@@ -19,14 +19,14 @@ from agent.boards.windows.spec import all_series
 from agent.boards.windows.zones import DAY_MS
 from agent.entry import rfc3339
 from cluster.commands.common.api import Api, segment
-from cluster.commands.common.terminal import CommandError, say
+from cluster.commands.common.http import with_retries
+from cluster.commands.common.terminal import CommandError, Progress, say
 from cluster.commands.transfer.exporting import GROUPS_OMITTED, describe
 from cluster.commands.transfer.group_columns import GroupColumns, live_columns, with_groups
 from cluster.commands.transfer.listings import write_rows
 from cluster.commands.transfer.live_rows import Row, stored_rows
 from cluster.commands.transfer.merged_guests import MergedGuests
 from cluster.commands.transfer.past_import import KEEP_DAYS_MAX
-from cluster.commands.transfer.retries import Progress, with_retries
 from cluster.tables.times import unix_ms
 
 SHORTEST_FIRST = ("hour", "day", "week", "month", "year")

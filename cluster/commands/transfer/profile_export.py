@@ -7,9 +7,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from agent.limits import PAGE_MEMBERS_MAX
 from cluster.commands.common.api import Api
 from cluster.commands.common.export_file import replacing
-from cluster.commands.transfer.listings import pages, write_rows
+from cluster.commands.transfer.listings import write_rows
 from cluster.commands.transfer.spool import temporary_database
 
 
@@ -30,5 +31,5 @@ def with_profiles(api: Api, rows: Iterable[dict[str, Any]]) -> Iterator[dict[str
 
 
 def _profiles(api: Api) -> Iterator[dict[str, Any]]:
-    for page in pages(api, "/v1/profiles"):
+    for page in api.pages("/v1/profiles", limit=PAGE_MEMBERS_MAX):
         yield from page["profiles"]

@@ -19,6 +19,7 @@ from agent.entry import check_in_path, name_bytes
 from agent.errors import Refused
 from agent.limits import DATA_BYTES_MAX, DATA_RAW_BYTES_MAX, DATA_TOTAL_BYTES_MAX
 from cluster.commands.common.api import Api
+from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, progress_bar, safe
 from cluster.commands.transfer.problems import Problems
 from cluster.commands.transfer.redis_access import (
@@ -27,7 +28,6 @@ from cluster.commands.transfer.redis_access import (
     redis_client,
     require_type,
 )
-from cluster.commands.transfer.retries import with_retries
 from cluster.commands.transfer.spellings import similar_members
 from cluster.commands.transfer.spool import temporary_database
 from cluster.commands.transfer.tier_import import require_rows, validation

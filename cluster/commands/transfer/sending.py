@@ -10,8 +10,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from cluster.commands.common.api import Api, segment
+from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer.retries import with_retries
 
 Batch = TypeVar("Batch")
 

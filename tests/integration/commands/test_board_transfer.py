@@ -17,9 +17,10 @@ import pytest_asyncio
 from redis.asyncio import Redis
 
 from bench.rank_servers import start_server
+from cluster.commands.common import http
 from cluster.commands.common.api import Api
 from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer import group_columns, importing, live_rows, retries
+from cluster.commands.transfer import group_columns, importing, live_rows
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
@@ -390,7 +391,7 @@ async def test_interrupted_import_resumes_in_another_region(regions, cli, file, 
 
     with monkeypatch.context() as patch:
         patch.setattr(importing, "BATCH_ROWS", 2)
-        patch.setattr(retries, "DELAYS_S", (0,))
+        patch.setattr(http, "DELAYS_S", (0,))
         patch.setattr(Api, "send", lose_responses)
         await cli.fails("board", "import", "resumed", file)
     assert 0 < len(await scores(regions, "resumed")) < len(expected)

@@ -7,9 +7,10 @@ from random import Random
 import pytest
 import pytest_asyncio
 
+from cluster.commands.common import http
 from cluster.commands.common.api import Api
 from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer import live_rows, retries
+from cluster.commands.transfer import live_rows
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 
@@ -86,7 +87,7 @@ async def test_files_equal_those_from_rank_pages(agent, api, board, tmp_path, mo
     api.send("PUT", path, BOARDS[board])
     entries = [entry(BOARDS[board], number) for number in range(200)]
     position = api.send("POST", f"{path}/entries", {"entries": entries})["position"]
-    total = retries.with_retries(lambda: api.get(f"{path}/entries", after=position))["total"]
+    total = http.with_retries(lambda: api.get(f"{path}/entries", after=position))["total"]
     monkeypatch.setattr(live_rows, "PAGE_MEMBERS_MAX", 20)
 
     async def export(name):
@@ -102,7 +103,7 @@ async def test_files_equal_those_from_rank_pages(agent, api, board, tmp_path, mo
 
     by_name = await export("a.csv"), await export("a.jsonl")
     monkeypatch.setattr(Api, "get", with_a_shard_down)
-    monkeypatch.setattr(retries, "DELAYS_S", ())
+    monkeypatch.setattr(http, "DELAYS_S", ())
     assert by_name == (await export("b.csv"), await export("b.jsonl"))
     assert (b"Player" in (tmp_path / "a.csv").read_bytes()) == (board != "items")
 
@@ -139,7 +140,7 @@ async def test_unavailable_listing_falls_back_with_a_warning(agent, api, tmp_pat
         return get(api, url, **query)
 
     monkeypatch.setattr(Api, "get", busy)
-    monkeypatch.setattr(retries, "DELAYS_S", ())
+    monkeypatch.setattr(http, "DELAYS_S", ())
     output = await Cli(agent).says("board", "export", "degraded", "--output", tmp_path / "a.csv")
     assert "warning: a shard is down" in output
     assert "1 row written" in output

@@ -14,8 +14,8 @@ from cluster.commands.board.rewind.job import RewindJob
 from cluster.commands.board.rewind.states import LiveState, by_slot
 from cluster.commands.board.rewind.windows import is_sliding, was_open
 from cluster.commands.common.api import Api, segment
-from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer.retries import Progress, with_retries
+from cluster.commands.common.http import with_retries
+from cluster.commands.common.terminal import CommandError, Progress
 from cluster.tables.text import csv_line, escape
 
 FIELDS = ("window", "state", "member", "score_at_from", "score_at_to")

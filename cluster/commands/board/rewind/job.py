@@ -18,8 +18,8 @@ from agent.shards import shard_of
 from cluster.commands.board.rewind.states import BackupState, Cell, LiveState, by_slot
 from cluster.commands.board.rewind.windows import Skipped, is_sliding, skipped, was_open
 from cluster.commands.common.api import Api, segment
-from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer.retries import Progress, with_retries
+from cluster.commands.common.http import with_retries
+from cluster.commands.common.terminal import CommandError, Progress
 from cluster.commands.transfer.sending import pipelined, wait_for_ranks
 
 BATCH_BYTES = 2**20

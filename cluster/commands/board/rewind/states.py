@@ -25,8 +25,8 @@ from agent.store.backup_format import Backup
 from agent.store.tables import Tables
 from cluster.commands.board.rewind.windows import SLIDING_REMEDY, is_sliding, list_windows
 from cluster.commands.common.api import Api, segment
-from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer.retries import Progress, with_retries
+from cluster.commands.common.http import with_retries
+from cluster.commands.common.terminal import CommandError, Progress
 
 SCAN_CELLS = 2_000
 

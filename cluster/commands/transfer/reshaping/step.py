@@ -9,6 +9,7 @@ from itertools import chain, pairwise, repeat
 from pathlib import Path
 from typing import NamedTuple
 
+from cluster.commands.common.terminal import Progress
 from cluster.commands.transfer.combining import Combiner
 from cluster.commands.transfer.file_options import UNREAD_TIME, FileOptions
 from cluster.commands.transfer.reshaping.busy_members import merge_busy_members
@@ -29,7 +30,6 @@ from cluster.commands.transfer.reshaping.running_totals import Gains, check_for_
 from cluster.commands.transfer.reshaping.stage import Stage
 from cluster.commands.transfer.reshaping.times import TimeColumn
 from cluster.commands.transfer.reshaping.totals import TotalRows
-from cluster.commands.transfer.retries import Progress
 from cluster.commands.transfer.sources import Source
 from cluster.commands.transfer.spool import Row
 from cluster.commands.transfer.validation import Validator
