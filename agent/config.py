@@ -11,14 +11,15 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
-from functools import cache
+from functools import cache, partial
 from itertools import chain
-from math import inf
 from pathlib import Path
-from typing import Any, TypeVar, get_type_hints
+from sys import float_info
+from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin, get_type_hints
 from urllib.parse import urlsplit
 
 import msgspec
+from msgspec import Meta
 
 from agent.config_variables import check_variables, variable_of
 from agent.data_dir import LEGACY_DATA_DIR, default_data_dir, read_record
@@ -44,11 +45,27 @@ REDIS_SCHEMES = (
     *(f"{scheme}+{kind}" for scheme in ("redis", "rediss") for kind in ("sentinel", "cluster")),
 )
 MEMORY_UNITS = {"mb": 2**20, "gb": 2**30}
-MAXMEMORY = re.compile(r"([1-9]\d{0,8}[mg]b|[1-9]\d?%|100%)?", re.ASCII | re.IGNORECASE)
 S3 = "s3://"
 S3_URL = re.compile(r"s3://[a-z0-9][a-z0-9.-]*(/[A-Za-z0-9_=-][A-Za-z0-9._=-]*)*/?")
 DEFAULT_PORTS = {"http": "80", "https": "443"}
 Section = TypeVar("Section")
+
+# An error message quotes the description after the word "expected".
+PositiveInt = Annotated[int, Meta(gt=0, description="a positive integer")]
+NonNegativeInt = Annotated[int, Meta(ge=0, description="0 or a positive integer")]
+PositiveFloat = Annotated[float, Meta(gt=0, le=float_info.max, description="a positive number")]
+NonNegativeFloat = Annotated[
+    float, Meta(ge=0, le=float_info.max, description="0 or a positive number")
+]
+Port = Annotated[int, Meta(ge=0, le=65535, description="a port from 0 to 65535")]
+Readers = Annotated[int, Meta(ge=0, le=READERS_MAX, description=f"0 to {READERS_MAX}")]
+Memory = Annotated[
+    str,
+    Meta(
+        pattern=r"(?ai)^([1-9]\d{0,8}[mg]b|[1-9]\d?%|100%)?\Z",
+        description="a size or a share, such as '512mb', '4gb' or '80%'",
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,14 +76,14 @@ class AgentSection:
     name: str = ""
     listen: str = "127.0.0.1:7401"
     data_dir: Path = LEGACY_DATA_DIR  # `parse` replaces it with `default_data_dir`
-    clock: str = "system"
+    clock: Literal["system", "manual"] = "system"
     clock_shift_ms: int = 0
     disk_free_min_bytes: int = 64 * 2**20
-    facts_max: int = 50_000_000
-    log_level: str = "info"
+    facts_max: PositiveInt = 50_000_000
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
     run: str = ""
     listen_base: bool = False
-    readers: int = 0
+    readers: Readers = 0
     readers_listen: str = ""
     rejoin: bool = False
 
@@ -81,7 +98,7 @@ class RingSection:
     seeds: tuple[str, ...] = ()
     shards: int = 1
     machines: tuple[str, ...] = ()
-    confirm_s: float = 3.0
+    confirm_s: PositiveFloat = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,29 +106,29 @@ class RedisSection:
     """[redis]: the region's rank store."""
 
     url: str = EMBEDDED
-    read: str = "primary"
+    read: Literal["primary", "replica"] = "primary"
     details: bool = False
-    port: int = 0
-    maxmemory: str = ""
-    timeout_s: float = 5.0
+    port: Port = 0
+    maxmemory: Memory = ""
+    timeout_s: PositiveFloat = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class GossipSection:
     """[gossip]: how often and how much agents exchange. Defaults fit links between continents."""
 
-    interval_s: float = 1.0
-    poke_s: float = 0.05
-    chunk_rows_max: int = 2_000
-    chunk_bytes_max: int = 256 * 1024
-    exchange_budget_s: float = 2.0
-    connect_timeout_s: float = 3.0
-    request_timeout_s: float = 10.0
-    backoff_max_s: float = 30.0
-    fanout_all_max: int = 8
-    in_flight_max: int = 8
-    replicated_s: float = 5.0
-    snapshot_cells_min: int = 20_000
+    interval_s: PositiveFloat = 1.0
+    poke_s: PositiveFloat = 0.05
+    chunk_rows_max: PositiveInt = 2_000
+    chunk_bytes_max: PositiveInt = 256 * 1024
+    exchange_budget_s: PositiveFloat = 2.0
+    connect_timeout_s: PositiveFloat = 3.0
+    request_timeout_s: PositiveFloat = 10.0
+    backoff_max_s: PositiveFloat = 30.0
+    fanout_all_max: PositiveInt = 8
+    in_flight_max: PositiveInt = 8
+    replicated_s: PositiveFloat = 5.0
+    snapshot_cells_min: PositiveInt = 20_000
     source_address: str = ""
 
 
@@ -119,33 +136,33 @@ class GossipSection:
 class ProjectionSection:
     """[projection]: how Redis is kept up to date."""
 
-    batch_members_max: int = 500
-    interval_s: float = 0.02
-    check_s: float = 1.0
-    lease_s: float = 4.0
-    sliding_s: float = 60.0
-    trend_s: float = 5.0
-    patrol_s: float = 60.0
-    scan_s: float = 86_400.0
+    batch_members_max: PositiveInt = 500
+    interval_s: PositiveFloat = 0.02
+    check_s: PositiveFloat = 1.0
+    lease_s: PositiveFloat = 4.0
+    sliding_s: PositiveFloat = 60.0
+    trend_s: PositiveFloat = 5.0
+    patrol_s: PositiveFloat = 60.0
+    scan_s: PositiveFloat = 86_400.0
 
 
 @dataclass(frozen=True, slots=True)
 class RepairSection:
     """[repair]: how often cells are checked for damage (docs/operations/runbook.md)."""
 
-    cells_per_s: float = 1_000.0
-    fast_cells_per_s: float = 20_000.0
-    rest_s: float = 60.0
-    recount_s: float = 86_400.0
+    cells_per_s: PositiveFloat = 1_000.0
+    fast_cells_per_s: PositiveFloat = 20_000.0
+    rest_s: PositiveFloat = 60.0
+    recount_s: PositiveFloat = 86_400.0
 
 
 @dataclass(frozen=True, slots=True)
 class KeepingSection:
     """[keeping]: garbage collection (docs/operations/runbook.md)."""
 
-    interval_s: float = 1.0
-    clock_settle_s: float = 600.0
-    rewrite_every_s: float = 0.0
+    interval_s: PositiveFloat = 1.0
+    clock_settle_s: PositiveFloat = 600.0
+    rewrite_every_s: NonNegativeFloat = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,13 +177,13 @@ class ApiSection:
     """[api]: the public routes."""
 
     origins: tuple[str, ...] = ()
-    late_ms_max: int = 400
-    rank_wait_s: float = 0.5
-    after_wait_s: float = 2.0
-    shard_read_s: float = 1.0
+    late_ms_max: NonNegativeInt = 400
+    rank_wait_s: PositiveFloat = 0.5
+    after_wait_s: PositiveFloat = 2.0
+    shard_read_s: PositiveFloat = 1.0
     cache_top_pages: bool = True
-    player_reads_per_s: int = 0
-    ranks: str = "exact"
+    player_reads_per_s: NonNegativeInt = 0
+    ranks: Literal["exact", "estimated"] = "exact"
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +208,7 @@ class BackupSection:
     continuous: bool = False
     upload_every: str = "10s"
     full_every: str = "1d"
-    pending_bytes_max: int = 64 * 2**20
+    pending_bytes_max: PositiveInt = 64 * 2**20
 
     @property
     def restores_at_startup(self) -> bool:
@@ -228,7 +245,7 @@ class ArchiveSection:
     enabled: bool = False
     every: str = "1m"
     keep: str = "90d"
-    spool_bytes_max: int = 2**30
+    spool_bytes_max: PositiveInt = 2**30
 
     @property
     def every_ms(self) -> int:
@@ -313,7 +330,7 @@ class Config:
 
 
 # Resolving the hints takes two thirds of a parse.
-_type_hints: Callable[[type], dict[str, Any]] = cache(get_type_hints)
+_type_hints: Callable[[type], dict[str, Any]] = cache(partial(get_type_hints, include_extras=True))
 
 
 def load(path: Path, environ: Mapping[str, str] = os.environ) -> Config:
@@ -398,9 +415,10 @@ def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_tex
         os.fsencode(text)  # a ValueError if the locale cannot represent the path
         return folder / Path(text).expanduser()
 
+    kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
     try:
-        if from_text and hint in (int, float):
-            value = hint(value)
+        if from_text and kind in (int, float):
+            value = kind(value)
         elif from_text and hint is bool:
             value = msgspec.convert(value, bool, strict=False)
         elif from_text and hint == tuple[str, ...]:
@@ -410,7 +428,16 @@ def _converted(field_name: str, value: Any, hint: Any, folder: Path, *, from_tex
         return msgspec.convert(value, hint, dec_hook=path)
     except (ValueError, RuntimeError) as error:  # RuntimeError: ~user does not exist
         shown = "" if field_name in ("redis.url", "backup.to") else f" {value!r}"  # a password
-        raise ConfigError(field_name, f"invalid value{shown}: {error}") from None
+        raise ConfigError(field_name, f"invalid value{shown}: {_expected(hint) or error}") from None
+
+
+def _expected(hint: Any) -> str:
+    """The values that a constrained type allows; empty for any other type."""
+    if get_origin(hint) is Literal:
+        return f"expected one of {', '.join(map(repr, get_args(hint)))}"
+    if get_origin(hint) is Annotated:
+        return f"expected {get_args(hint)[1].description}"
+    return ""
 
 
 def _check(config: Config) -> None:
@@ -436,37 +463,11 @@ def _check(config: Config) -> None:
             "must be 'embedded' or a redis://, rediss:// or unix:// URL",
             hint="use redis+sentinel:// for Sentinel and redis+cluster:// for Redis Cluster",
         )
-    if config.redis.read not in ("primary", "replica"):
-        raise ConfigError(
-            "redis.read", f"expected 'primary' or 'replica', got {config.redis.read!r}"
-        )
-    if config.api.ranks not in ("exact", "estimated"):
-        raise ConfigError("api.ranks", f"expected 'exact' or 'estimated', got {config.api.ranks!r}")
-    if redis == EMBEDDED and not 0 <= config.redis.port < 2**16:
-        raise ConfigError("redis.port", f"{config.redis.port} is outside 0..65535")
-    if not MAXMEMORY.fullmatch(config.redis.maxmemory):
-        raise ConfigError(
-            "redis.maxmemory",
-            "expected a size or a share, such as '512mb', '4gb' or '80%', got"
-            f" {config.redis.maxmemory!r}",
-        )
     _check_origins(config)
     _check_shards(config)
     _check_readers(config)
     _check_tls(config)
     _check_backup(config.backup, config.archive)
-    if config.agent.clock not in ("system", "manual"):
-        raise ConfigError(
-            "agent.clock", f"expected 'system' or 'manual', got {config.agent.clock!r}"
-        )
-    if config.agent.facts_max < 1:
-        raise ConfigError("agent.facts_max", f"must be positive, got {config.agent.facts_max}")
-    if config.agent.log_level not in ("debug", "info", "warning", "error"):
-        raise ConfigError(
-            "agent.log_level",
-            f"expected debug, info, warning or error, got {config.agent.log_level!r}",
-        )
-    _check_positive(config)
 
 
 def parse_listen(field_name: str, text: str) -> tuple[str, int]:
@@ -475,23 +476,6 @@ def parse_listen(field_name: str, text: str) -> tuple[str, int]:
     if not host or not port.isdecimal() or int(port) >= 2**16:
         raise ConfigError(field_name, f"expected HOST:PORT, got {text!r}")
     return host.strip("[]"), int(port)
-
-
-def _check_positive(config: Config) -> None:
-    names = "ring", "redis", "gossip", "projection", "repair", "keeping", "api", "backup", "archive"
-    may_be_zero = "late_ms_max", "player_reads_per_s", "rewrite_every_s"
-    for section_name in names:
-        section = getattr(config, section_name)
-        for setting in fields(section):
-            value = getattr(section, setting.name)
-            if type(value) not in (int, float) or setting.name == "port":
-                continue
-            if value == 0 and setting.name in may_be_zero:
-                continue
-            if not 0 < value < inf:  # neither does "not a number" pass
-                raise ConfigError(
-                    f"{section_name}.{setting.name}", f"must be positive and finite, got {value}"
-                )
 
 
 def _ranges(run: str) -> list[range]:
@@ -522,9 +506,7 @@ def _check_shards(config: Config) -> None:
 
 
 def _check_readers(config: Config) -> None:
-    if not 0 <= (readers := config.agent.readers) <= READERS_MAX:
-        raise ConfigError("agent.readers", f"{readers} is outside 0..{READERS_MAX}")
-    if not readers:
+    if not config.agent.readers:
         return
     if not (first := config.listen[1]):
         raise ConfigError("agent.listen", "port 0 cannot be used with agent.readers")
