@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import time
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Annotated
 from zlib import crc32
@@ -15,6 +13,7 @@ import msgspec
 
 from agent.boards.rules.distinct import is_erased
 from agent.crdt.cell import Key
+from agent.cursors import decode_cursor, encode_cursor
 from agent.entry import Name, name_bytes
 from agent.errors import Malformed
 from agent.limits import REMOVAL_ACTORS_MAX
@@ -109,7 +108,7 @@ async def remove_likes(context: Context, request: RemoveLikes) -> RemovedLikes:
         likes=scan.counts,
         actors=sorted({actor for likes in scan.likes.values() for _, actor in likes}),
         erased=sorted(actor.decode() for actor in erased),
-        next=after and urlsafe_b64encode(msgspec.msgpack.encode((scan_id, after))).decode(),
+        next=after and encode_cursor((scan_id, after)),
         position=services.position(services.queue.state),
         **fresh._asdict(),
     )
@@ -119,11 +118,9 @@ def _start(services: Services, cursor: str | None, scan_id: int) -> Key | None:
     """Decode this shard's part of a cursor; None if the shard has finished."""
     if cursor is None:
         return b"", b"", b""
-    with suppress(ValueError, msgspec.DecodeError):
-        decode = msgspec.msgpack.Decoder(tuple[int, Key]).decode
-        parts = [decode(urlsafe_b64decode(part)) if part else None for part in cursor.split(",")]
-        if len(parts) == services.shards.count and {it[0] for it in parts if it} == {scan_id}:
-            own: tuple[int, Key] | None = parts[services.shards.own]
-            return own and own[1]
+    parts = [decode_cursor(part, tuple[int, Key]) if part else None for part in cursor.split(",")]
+    if len(parts) == services.shards.count and {it[0] for it in parts if it} == {scan_id}:
+        own = parts[services.shards.own]
+        return own and own[1]
     text = "is not the `next` of a request with the same board, actors, `dry_run` and shard count"
     raise Malformed(text, field="cursor", hint="omit it to start again")

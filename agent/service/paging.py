@@ -7,7 +7,6 @@ cells that are read for one page is limited, so a page may be short or empty and
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Callable, Iterator, Sequence
 from heapq import merge
 from operator import attrgetter
@@ -18,6 +17,7 @@ import msgspec
 from agent.boards.catalog import Board, BoardWindow
 from agent.crdt.cell import Value
 from agent.crdt.slot import Kind
+from agent.cursors import decode_cursor, encode_cursor
 from agent.entry import name_bytes
 from agent.errors import Malformed, MemberErased
 from agent.limits import MEMBER_BYTES_MAX
@@ -163,7 +163,6 @@ class _Fields(NamedTuple):
     reached_ms: int | None = None
 
 
-_fields = msgspec.msgpack.Decoder(_Fields)
 _FRACTIONAL = "/fraction"  # after the window's ID; older versions wrote a trend's whole score
 
 
@@ -174,19 +173,12 @@ def cursor_text(board_window: BoardWindow, view: View, *, backward: bool) -> str
     fields = [board_window.board.generation, window, backward, row[0], row[1]]
     if row[1] in view.tie_times:
         fields.append(view.tie_times[row[1]])
-    return base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).rstrip(b"=").decode()
+    return encode_cursor(fields).rstrip("=")
 
 
 def parse_cursor(text: str, board_window: BoardWindow) -> Cursor:
     """Parse a cursor of this window; anything else is Malformed."""
-    try:
-        packed = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-        generation, window, backward, composite, member, reached_ms = _fields.decode(packed)
-    except ValueError:
-        raise Malformed(
-            f"cursor: {text[:40]!r} is not a valid cursor",
-            hint="pass `next` or `previous` from a page unchanged",
-        ) from None
+    generation, window, backward, composite, member, reached_ms = decode_cursor(text, _Fields)
     if board_window.encoding.is_fractional:
         if not window.endswith(_FRACTIONAL):
             composite = (

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import time
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
-from contextlib import suppress
 from typing import NamedTuple
 from zlib import crc32
 
 import msgspec
 
 from agent.crdt.cell import Key
+from agent.cursors import decode_cursor, encode_cursor
 from agent.entry import name_bytes
 from agent.errors import Malformed
 from agent.region.consistency import Freshness, least_fresh
@@ -118,7 +117,7 @@ async def export_member(context: Context, request: ExportMember) -> MemberExport
             break
     if request.cursor is None:
         data.not_searched += _not_searched(services, request)
-    cursor = urlsafe_b64encode(msgspec.msgpack.encode(_Cursor(plan_id, stage, after))).decode()
+    cursor = encode_cursor(_Cursor(plan_id, stage, after))
     return MemberExport(
         member=request.member,
         **msgspec.structs.asdict(data),
@@ -137,11 +136,10 @@ def _stages(services: Services, request: ExportMember) -> list[_Stage]:
 def _start(text: str | None, plan_id: int) -> _Cursor:
     if text is None:
         return _Cursor(plan_id, 0, START)
-    with suppress(ValueError, msgspec.DecodeError):
-        cursor = msgspec.msgpack.decode(urlsafe_b64decode(text), type=_Cursor)
-        if cursor.plan_id == plan_id and cursor.stage >= 0:
-            return cursor
-    raise _invalid_cursor()
+    cursor = decode_cursor(text, _Cursor)
+    if cursor.plan_id != plan_id or cursor.stage < 0:
+        raise _invalid_cursor()
+    return cursor
 
 
 def _invalid_cursor() -> Malformed:
