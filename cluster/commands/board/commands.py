@@ -27,9 +27,9 @@ from cluster.commands.common.terminal import (
     confirm,
     dry_run_option,
     end_of,
-    is_interactive,
     plural,
     safe,
+    should_confirm,
     yes_option,
 )
 from cluster.commands.members.groups import parse_grouping
@@ -247,7 +247,7 @@ def show(api: Api, name: str) -> None:
 @dry_run_option
 @yes_option
 @api_options
-def create(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None:
+def create(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     """Create board NAME if it is missing or retired.
 
     An existing board is left unchanged, so a deployment can repeat this command. It fails if an
@@ -261,7 +261,7 @@ def create(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> Non
             return _preview_creation(api, name, definition)
         return api.send("POST", path, definition)
 
-    answer = _change(api, send, dry_run, yes)
+    answer = _change(api, send, dry_run)
     if not answer["changed"]:
         text = f"{name}: already exists, and is unchanged; 'tallyring board update' changes a board"
         api.show(answer, lambda: text)
@@ -289,7 +289,7 @@ def _preview_creation(api: Api, name: str, definition: dict[str, Any] | None) ->
 @dry_run_option
 @yes_option
 @api_options
-def define(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None:
+def define(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     """Create board NAME, or replace its definition, in every region.
 
     Omitted options revert to their defaults: order 'high', window 'all', and the rule's tie policy
@@ -298,7 +298,7 @@ def define(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> Non
     terminal, it asks before it starts a retired board empty.
     """
     send = partial(api.send, "PUT", f"/v1/boards/{segment(name)}", _definition(**options))
-    answer = _change(api, send, dry_run, yes)
+    answer = _change(api, send, dry_run)
     api.show(answer, lambda: _changed(answer, dry_run))
 
 
@@ -327,7 +327,6 @@ def update(
     remove_tiers: tuple[str, ...],
     unset: tuple[str, ...],
     dry_run: bool,
-    yes: bool,
     **options: Any,
 ) -> None:
     """Change the named options of board NAME and keep the others.
@@ -358,16 +357,16 @@ def update(
                 items[item["name"]] = _with_end_time(items.get(item["name"], {}) | item)
             patch[f"{kind}s"] = [each for key, each in items.items() if key not in removed[kind]]
         headers["If-Match"] = '"{generation}.{version}.{written_by}"'.format_map(known)
-    answer = _change(api, partial(api.send, "PATCH", path, patch, headers=headers), dry_run, yes)
+    answer = _change(api, partial(api.send, "PATCH", path, patch, headers=headers), dry_run)
     api.show(answer, lambda: _changed(answer, dry_run))
 
 
 def _change(
-    api: Api, send: Callable[[dict[str, str]], dict[str, Any]], dry_run: bool, yes: bool
+    api: Api, send: Callable[[dict[str, str]], dict[str, Any]], dry_run: bool
 ) -> dict[str, Any]:
     """Send or preview a definition. In a terminal, ask first if it has losses."""
     confirmed = None
-    if not dry_run and not yes and is_interactive(api.as_json):
+    if should_confirm():
         planned = send(PREVIEW)
         if may_lose(planned):
             warn(planned, api.as_json)
@@ -387,7 +386,7 @@ def _change(
 @dry_run_option
 @yes_option
 @api_options
-def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None:
+def reset(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     """Reset board NAME in every region, optionally with a new definition.
 
     Existing scores are no longer shown. Closed windows that are not yet certified get no final
@@ -397,7 +396,7 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
     definition = _definition(**options)
     path = f"/v1/boards/{segment(name)}/reset"
     planned: dict[str, Any] = {}
-    if dry_run or (not yes and is_interactive(api.as_json)):
+    if dry_run or should_confirm():
         planned = api.send("POST", path, definition, PREVIEW)
         warn(planned, api.as_json)
         text = _planned(f"{name} would be reset, and start empty in every region.", planned)
@@ -418,7 +417,7 @@ def reset(api: Api, name: str, dry_run: bool, yes: bool, **options: Any) -> None
 @dry_run_option
 @yes_option
 @api_options
-def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
+def retire(api: Api, name: str, dry_run: bool) -> None:
     """Retire board NAME in every region. It stops accepting entries and serving ranks.
 
     This cannot be undone: 'board define' starts the board empty, and the scores do not return.
@@ -429,7 +428,7 @@ def retire(api: Api, name: str, dry_run: bool, yes: bool) -> None:
     """
     path = f"/v1/boards/{segment(name)}"
     planned: dict[str, Any] = {}
-    if dry_run or (not yes and is_interactive(api.as_json)):
+    if dry_run or should_confirm():
         text = (
             f"{safe(name)} would be retired, and accept no more entries in any region. The scores"
             " do not return: 'board define' would start it empty."

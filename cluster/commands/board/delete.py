@@ -11,8 +11,8 @@ from cluster.commands.common.api import Api, api_options, segment
 from cluster.commands.common.terminal import (
     confirm,
     dry_run_option,
-    is_interactive,
     plural,
+    should_confirm,
     yes_option,
 )
 
@@ -30,7 +30,7 @@ from cluster.commands.common.terminal import (
 @dry_run_option
 @yes_option
 @api_options
-def delete(api: Api, name: str, force: bool, dry_run: bool, yes: bool, **which: int | None) -> None:
+def delete(api: Api, name: str, force: bool, dry_run: bool, **which: int | None) -> None:
     """Permanently delete the scores and final standings of retired board NAME in every region.
 
     With --generation or --before, delete what resets left behind; the board can stay in use.
@@ -40,7 +40,7 @@ def delete(api: Api, name: str, force: bool, dry_run: bool, yes: bool, **which: 
     query = {key: str(value) for key, value in which.items() if value is not None}
     query |= {"force": "true"} if force else {}
     planned: dict[str, Any] = {}
-    if dry_run or (not yes and is_interactive(api.as_json)):
+    if dry_run or should_confirm():
         planned = api.send("DELETE", path, None, query | {"preview": "true"})
         if dry_run or not planned["changed"]:
             api.show(planned, lambda: f"{_text(planned)}\nNothing was changed.")

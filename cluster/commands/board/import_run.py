@@ -22,11 +22,11 @@ from cluster.commands.common.terminal import (
     CommandError,
     Progress,
     confirm,
-    is_interactive,
     plural,
     progress_bar,
     safe,
     say,
+    should_confirm,
 )
 from cluster.commands.transfer.earlier_reading import (
     Values,
@@ -64,7 +64,6 @@ def run_import(  # noqa: PLR0913 -- one per option
     prefix: str,
     window: str | None,
     dry_run: bool,
-    yes: bool,
     **file_options: Any,
 ) -> None:
     """Run `board import` or `counters import`."""
@@ -91,8 +90,7 @@ def run_import(  # noqa: PLR0913 -- one per option
             sources = _Sources(locations, files, selection, (strip_prefix, prefix))
             target = _Target(api, board, None if options.results else window or "all", definition)
             command = _Command(sources, target, options)
-            asks = not yes and is_interactive(api.as_json)
-            terminal = _Terminal(stack.enter_context(progress_bar()), asks=asks)
+            terminal = _Terminal(stack.enter_context(progress_bar()), asks=should_confirm())
             summary = command.run(terminal, dry_run=dry_run)
     except InputError as error:
         raise CommandError(safe(str(error))) from None

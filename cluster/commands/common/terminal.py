@@ -33,7 +33,13 @@ config_option = click.option(
 dry_run_option = click.option(
     "--dry-run", is_flag=True, help="Preview the change without applying it."
 )
-yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation in a terminal.")
+yes_option = click.option(
+    "--yes",
+    is_flag=True,
+    expose_value=False,  # `should_confirm` reads it
+    callback=lambda context, _option, value: context.meta.update(yes=value),
+    help="Do not ask for confirmation in a terminal.",
+)
 Progress = Callable[[str, int, int], None]  # takes the stage, the work done and the total
 
 
@@ -134,6 +140,14 @@ def progress_bar() -> Iterator[Progress]:
 def is_interactive(as_json: bool) -> bool:
     """Whether a person reads the output and can reply. Scripts are never asked."""
     return not as_json and all(each and each.isatty() for each in (sys.stdin, sys.stdout))
+
+
+def should_confirm() -> bool:
+    """Whether the running command must `confirm` a change: never with --yes or --dry-run."""
+    context = click.get_current_context()
+    if context.meta.get("yes") or context.params.get("dry_run"):
+        return False
+    return is_interactive(context.params["as_json"])
 
 
 def confirm(change: str) -> None:

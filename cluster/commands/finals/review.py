@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from cluster.commands.common.api import Api, api_options, segment
-from cluster.commands.common.terminal import CommandError, confirm, is_interactive, safe, say
+from cluster.commands.common.terminal import CommandError, confirm, safe, say, should_confirm
 from cluster.commands.finals.winners import REVIEWED_MAX, winner_lines, winners_of
 
 CHECK_WAIT_S = 900.0
@@ -73,7 +73,7 @@ def _is_outdated(api: Api, page: dict[str, Any]) -> bool:
 def _show_winners(api: Api, page: dict[str, Any], *, may_ask: bool) -> None:
     winners = winners_of(api, page)
     click.echo("\n".join(("winners:", *winner_lines(winners))))
-    if may_ask and any(each.is_flagged for each in winners) and is_interactive(api.as_json):
+    if may_ask and any(each.is_flagged for each in winners) and should_confirm():
         confirm("A flagged winner would be paid. This cannot be undone.")
 
 

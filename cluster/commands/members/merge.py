@@ -11,8 +11,8 @@ from cluster.commands.common.api import Api, api_options, segment
 from cluster.commands.common.terminal import (
     confirm,
     dry_run_option,
-    is_interactive,
     safe,
+    should_confirm,
     yes_option,
 )
 
@@ -24,16 +24,14 @@ from cluster.commands.common.terminal import (
 @dry_run_option
 @yes_option
 @api_options
-def merge(
-    api: Api, member: str, into: str, boards: tuple[str, ...], dry_run: bool, yes: bool
-) -> None:
+def merge(api: Api, member: str, into: str, boards: tuple[str, ...], dry_run: bool) -> None:
     """Permanently move MEMBER's scores in open windows to another member.
 
     Repeating it is safe, and moves only what has arrived since. In a terminal, the command shows
     the changes and asks first.
     """
     path, body = f"/v1/members/{segment(member)}/merge", {"into": into, "boards": boards or None}
-    if not (dry_run or yes) and is_interactive(api.as_json):
+    if should_confirm():
         planned = api.send("POST", path, body, {"dry_run": "true"})
         if planned["changed"]:
             confirm(f"{_summary(planned)}\nA merge cannot be undone.")

@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from cluster.commands.board import import_run
+from cluster.commands.common import terminal
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions
@@ -613,7 +613,7 @@ async def test_a_misspelled_date_among_the_headers_is_rejected(board):
 
 async def test_a_terminal_rejects_a_doubtful_file_like_a_script(board, monkeypatch):
     await board.define()
-    monkeypatch.setattr(import_run, "is_interactive", lambda _as_json: True)
+    monkeypatch.setattr(terminal, "is_interactive", lambda _as_json: True)
     command = board.command(HEADER + days("ann", 12, 24, 37), "--past")
     for options in [], ["--yes"]:
         result = await board.cli.call(*command, *options)

@@ -183,7 +183,7 @@ async def test_terminal_asks_first(game, monkeypatch):
     await game.define("asked", rule="sum")
     start = await game.backup()
     await game.play("asked", {"bot": 5})
-    monkeypatch.setattr("cluster.commands.board.rewind.run.is_interactive", lambda _: True)
+    monkeypatch.setattr("cluster.commands.common.terminal.is_interactive", lambda _: True)
     monkeypatch.setattr("click.confirm", lambda _: False)
     assert "cancelled" in await game.refusal("asked", start)
     assert counts(await game.rewind("asked", start, "--yes")) == {"removed": 1}

@@ -10,7 +10,6 @@ import pytest
 import pytest_asyncio
 from tallyring import AsyncClient
 
-from cluster.commands.board import import_run
 from cluster.commands.common.api import Api
 from cluster.local_ring.ring import LocalRing
 from tests.integration.commands.test_past_command import Board, causes
@@ -177,7 +176,7 @@ async def test_a_board_that_cannot_undo_says_so_first(ring, board, rule):
     await board.define(f"--rule {rule} --window week")
     rows = f"{ring.day(1)},ann,7\n"
     assert "cannot be undone" in (await board.load(rows, "--dry-run"))["warnings"][0]
-    with patch.object(import_run, "is_interactive", return_value=True):
+    with patch("cluster.commands.common.terminal.is_interactive", return_value=True):
         refused = await board.cli.call(*board.command(rows, "--past"))
         assert (refused.exit_code, "cannot be undone" in refused.output) == (1, True)
         assert (await board.load(rows, "--yes"))["imported"] == 1

@@ -23,10 +23,10 @@ from cluster.commands.common.export_file import replacing
 from cluster.commands.common.terminal import (
     CommandError,
     confirm,
-    is_interactive,
     plural,
     progress_bar,
     say,
+    should_confirm,
 )
 
 REMEDIES = {
@@ -48,12 +48,11 @@ class Options(NamedTuple):
     allow_incomplete: bool
     affected: Path | None
     dry_run: bool
-    yes: bool
 
 
 def run_rewind(api: Api, options: Options) -> None:
     """Run the command."""
-    board, start, end, backups_url, region, allow_incomplete, affected, dry_run, yes = options
+    board, start, end, backups_url, region, allow_incomplete, affected, dry_run = options
     shown = api.get(f"/v1/boards/{segment(board)}")
     definition = shown["definition"]
     check_rule(board, definition)
@@ -70,7 +69,7 @@ def run_rewind(api: Api, options: Options) -> None:
                 write_affected(
                     job, msgspec.convert(definition, Definition).scoring, draft, progress
                 )
-        if not (dry_run or yes) and is_interactive(api.as_json):
+        if should_confirm():
             planned = _run(job, dry_run=True)
             if not planned.already_finished:
                 confirm(report(planned, definition))
