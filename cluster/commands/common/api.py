@@ -135,7 +135,7 @@ class Api:
     ) -> Iterator[BaseHTTPResponse]:
         """Send a request, and yield a successful response. Any failure is a CommandError."""
         params = urlencode({name: value for name, value in query.items() if value is not None})
-        url = self.url.rstrip("/") + (f"{path}?{params}" if params else path)
+        target = f"{path}?{params}" if params else path
         # An operator wants the present state, not a cached one.
         headers = {"Cache-Control": "no-cache", **headers}
         if self.token:
@@ -145,7 +145,7 @@ class Api:
             body = json.dumps(body).encode()
         try:
             with http.exchange(
-                method, url, body, headers, silence_s=self.silence_s, tls=self.tls
+                method, self.url, target, body, headers, silence_s=self.silence_s, tls=self.tls
             ) as response:
                 if response.status >= 400:
                     raise _problem(response.status, self._document(method, response))
@@ -212,8 +212,8 @@ def _doubt(method: str) -> str:
 def _clean_token(token: str) -> str:
     """Strip the BOM and line ending that `$(cat FILE)` leaves. Errors never show the token."""
     token = token.removeprefix("\ufeff").strip()
-    if not token.isprintable():
-        raise CommandError("--token: must be a single line without control characters")
+    if not (token.isascii() and token.isprintable()):
+        raise CommandError("--token: must be a single line of ASCII without control characters")
     return token
 
 

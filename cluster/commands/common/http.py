@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
+from urllib.parse import urlsplit
 
 import urllib3
 from urllib3 import exceptions
@@ -43,6 +44,7 @@ class SilenceError(HttpError):
 def exchange(
     method: str,
     url: str,
+    path: str,
     body: bytes | None,
     headers: Mapping[str, str],
     *,
@@ -54,21 +56,26 @@ def exchange(
 
     Redirects are not followed, because credentials are meant for one address.
 
+    Args:
+        path: is appended to that of `url`. It may have a query, and its segments "." and ".." are
+            sent as they are, because they are valid member names.
+
     Raises:
         HttpError: also while the caller reads the body.
     """
     source = (source_address, 0) if source_address else None
+    pools = urllib3.PoolManager(timeout=silence_s, ssl_context=tls, source_address=source)
     with _http_errors(url, silence_s):
-        if not url.lower().startswith(("http://", "https://")):
-            raise exceptions.LocationValueError(url)
-        # urllib3 would resolve the path segments "." and "..", which are valid member names.
-        target = "/" + "".join(url.split("/", 3)[3:])
-        pools = urllib3.PoolManager(timeout=silence_s, ssl_context=tls, source_address=source)
+        try:
+            address = urlsplit(url)
+            pool = pools.connection_from_host(address.hostname, address.port, address.scheme)
+        except ValueError:
+            raise exceptions.LocationValueError(url) from None
         with (
-            pools.connection_from_url(url) as pool,
+            pool,
             pool.urlopen(
                 method,
-                target,
+                address.path.rstrip("/") + path or "/",
                 body,
                 {"Connection": "close", **headers},
                 retries=False,

@@ -53,6 +53,7 @@ def _post(
         with exchange(
             "POST",
             url,
+            "",
             message,
             headers,
             silence_s=silence_s,

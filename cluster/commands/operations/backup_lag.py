@@ -28,9 +28,9 @@ def _as_of(config: Config, now_ms: int) -> AsOf | None:
         secret = read_secrets(config.ring.secret_file)[0]
         token = shard_token(secret, config.agent.region, config.ring.name)
         host, port = config.listen
-        url = str(URL.build(scheme="http", host=host, port=port, path=PATH + LAG))
+        url = str(URL.build(scheme="http", host=host, port=port))
         body, headers = msgspec.msgpack.encode([None]), {"Authorization": f"{SHARD} {token}"}
-        with exchange("POST", url, body, headers, silence_s=TIMEOUT_S) as response:
+        with exchange("POST", url, PATH + LAG, body, headers, silence_s=TIMEOUT_S) as response:
             results = response.read()
         ((_, lags_ms),) = msgspec.msgpack.decode(results, type=list[tuple[bool, AsOf]])
     except (ConfigError, OSError, HttpError, ValueError):
