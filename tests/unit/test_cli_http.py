@@ -53,6 +53,16 @@ def test_a_name_stays_one_segment_below_the_path_of_a_proxy(name):
     assert requests[0].startswith(f"GET /ring/v1/{segment(name)}/x?a=b+c HTTP/1.1".encode())
 
 
+@pytest.mark.parametrize(("scheme", "port"), [("http", 80), ("https", 443)])
+def test_an_ipv6_address_needs_no_port(monkeypatch, scheme, port):
+    def unresolved(host, port, *_):
+        raise socket.gaierror(socket.EAI_NONAME, f"{host} port {port}")
+
+    monkeypatch.setattr(socket, "getaddrinfo", unresolved)
+    with pytest.raises(CommandError, match=f": ::1 port {port}$"):
+        api_at(f"{scheme}://[::1]/eu/").get("/v1/boards")
+
+
 @pytest.mark.parametrize("url", [" http://{}", "HTTP://{}/?a=b", "http://{}/#/boards"])
 def test_a_pasted_url_reaches_the_agent(url):
     with server(response(b"{}")) as (address, requests):

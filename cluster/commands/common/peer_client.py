@@ -8,7 +8,6 @@ from agent.errors import ExchangeRefused
 from agent.gossip.frame import Frame
 from agent.gossip.peer_call import CONTENT_TYPE, Answer, Endpoint, PeerCall, check_size
 from agent.gossip.routing import combined, is_final, routes_to
-from agent.limits import PEER_MESSAGE_BYTES_MAX
 from cluster.commands.common.http import HttpError, exchange
 
 
@@ -49,6 +48,7 @@ def _post(
     url: str, message: bytes, silence_s: float, source_address: str, tls: ssl.SSLContext | None
 ) -> Answer:
     headers = {"Content-Type": CONTENT_TYPE}
+    body = bytearray()
     try:
         with exchange(
             "POST",
@@ -60,9 +60,10 @@ def _post(
             tls=tls,
             source_address=source_address,
         ) as response:
-            body = response.read(PEER_MESSAGE_BYTES_MAX + 1)
+            for part in response.stream():
+                body += part
+                check_size(response.status, len(body))
     except HttpError as error:
         raise ExchangeRefused("unreachable", str(error)) from error
-    check_size(response.status, len(body))
     content_type = response.headers.get("Content-Type", "").partition(";")[0]
-    return Answer(response.status, content_type, body)
+    return Answer(response.status, content_type, bytes(body))

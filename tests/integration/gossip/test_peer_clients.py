@@ -15,7 +15,6 @@ from agent.gossip.client import Client
 from agent.gossip.peer_connection import PeerConnection
 from agent.limits import PEER_MESSAGE_BYTES_MAX
 from agent.tls import Tls
-from cluster.commands.common.api import connection_to
 from cluster.commands.common.peer_client import call_peer
 
 SECRET = (b"a secret of the ring",)
@@ -99,8 +98,3 @@ async def test_a_peer_cannot_make_an_agent_send_plaintext(is_allowed, first_byte
         await client.close()
     assert received.get_nowait() == first_byte
     assert ("tls.allow_plaintext" in caught.value.detail) == (not is_allowed)
-
-
-def test_an_ipv6_address_needs_no_port() -> None:
-    connection, path = connection_to("https://[2001:db8::17]/eu/", SILENCE_S)
-    assert (connection.host, connection.port, path) == ("2001:db8::17", 443, "/eu")
