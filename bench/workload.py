@@ -32,8 +32,8 @@ from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import Clients, Driven, Load
 from bench.rig import Rig
+from cluster.demo.latency import until_included
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.latency import until_included
 from cluster.local_ring.ring import LocalRing
 
 CHECKOUT = Path(__file__).resolve().parents[1]

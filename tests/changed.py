@@ -37,7 +37,7 @@ COVERED_BY = {
     "bench": "benchmarks",
     "client": "clients",
     "cluster": "commands",
-    "cluster/checker": "commands property",
+    "cluster/demo": "commands property",
     "cluster/commands/operations/check.py": "commands machines",
     "cluster/commands/ring/folder.py": "commands compatibility machines",
     "cluster/commands/operations/backups.py": "commands docs",

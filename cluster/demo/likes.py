@@ -20,9 +20,9 @@ from urllib.parse import quote
 
 import aiohttp
 
+from cluster.demo.busy import patient_request
+from cluster.demo.expected import Entry
 from cluster.demo.replay import checked
-from cluster.expected import Entry
-from cluster.local_ring.busy import patient_request
 
 PLAYERS = 50
 MEMBERS = ("9E", "AA", "AS", "B6", "DL", "EV", "F9", "FL", "HA", "MQ", "UA", "US", "VX", "WN")

@@ -22,9 +22,9 @@ import aiohttp
 import msgspec
 
 from agent.errors import first_error
+from cluster.demo.busy import patient_request
+from cluster.demo.expected import BoardSpec, Entry, Expectation
 from cluster.demo.workload import Row, Workload
-from cluster.expected import BoardSpec, Entry, Expectation
-from cluster.local_ring.busy import patient_request
 
 
 class ClockError(Exception):

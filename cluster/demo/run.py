@@ -22,22 +22,22 @@ from typing import Any
 import aiohttp
 
 from agent.errors import StoreError, first_error
-from cluster.checker.actors import Estimates, check_actors
-from cluster.checker.finals import ShownFinal, check_finals
-from cluster.checker.groups import GroupLeader, check_groups
-from cluster.checker.scores import Verdict, check_everything
-from cluster.demo.likes import Tap, TapCounts, Taps, plan_taps, send_taps
-from cluster.demo.replay import REQUEST_S, Clocks, Progress, Replay
-from cluster.demo.workload import Workload
-from cluster.expected import Expectation
-from cluster.expected_windows import EPOCH_MS
-from cluster.local_ring.latency import (
+from cluster.demo.check import Verdict, check_everything
+from cluster.demo.check_actors import Estimates, check_actors
+from cluster.demo.check_finals import ShownFinal, check_finals
+from cluster.demo.check_groups import GroupLeader, check_groups
+from cluster.demo.expected import Expectation
+from cluster.demo.latency import (
     PROBE_BOARD,
     Latencies,
     Prober,
     reported_lag_ms,
     until_included,
 )
+from cluster.demo.likes import Tap, TapCounts, Taps, plan_taps, send_taps
+from cluster.demo.replay import REQUEST_S, Clocks, Progress, Replay
+from cluster.demo.windows import EPOCH_MS
+from cluster.demo.workload import Workload
 from cluster.local_ring.ring import LocalRing
 
 

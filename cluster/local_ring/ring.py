@@ -31,7 +31,7 @@ import aiohttp
 from agent.errors import StoreError
 from agent.ranks.embedded import as_agent
 from agent.store.lock import locked, wait_for_flush
-from cluster.expected import BoardSpec
+from cluster.demo.expected import BoardSpec
 from cluster.local_ring.agent import (
     AgentProcess,
     LocalAgent,

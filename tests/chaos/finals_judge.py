@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from cluster.expected import FINAL, BoardSpec, ranked
-from cluster.expected_windows import Window
+from cluster.demo.expected import FINAL, BoardSpec, ranked
+from cluster.demo.windows import Window
 from tests.chaos.layout import region_of
 from tests.chaos.ledger import Loss, Outcome
 

@@ -16,8 +16,8 @@ import aiohttp
 from redis.exceptions import RedisError
 
 from bench.local_reader import LocalReader
-from cluster.checker.scores import Verdict, check_everything
-from cluster.expected import Entry, Expectation
+from cluster.demo.check import Verdict, check_everything
+from cluster.demo.expected import Entry, Expectation
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
 from tests.chaos import disks

@@ -17,7 +17,7 @@ from agent.boards.windows.spec import WindowSpec, series_of
 from agent.crdt import counter
 from agent.crdt.cell import Value, join
 from agent.crdt.slot import Kind, slot_of_one, slot_of_replica
-from tests.property.tie_oracle import (
+from tests.oracles.scores import (
     ALL_SPAN_MS,
     ALL_START_MS,
     OracleEntry,

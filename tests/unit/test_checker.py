@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cluster.checker.scores import (
+from cluster.demo.check import (
     Verdict,
     compare_board,
     compare_counters,
@@ -14,7 +14,7 @@ from cluster.checker.scores import (
     from_redis,
     place_of,
 )
-from cluster.expected import BoardSpec, Place, ranked
+from cluster.demo.expected import BoardSpec, Place, ranked
 
 SPEC = BoardSpec("b", "best", order="low", score=(0, 4095))
 T0 = 1_360_000_000_123

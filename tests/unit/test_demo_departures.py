@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from cluster.demo.departures import AIRPORTS, DEPARTURES_ROWS, KEYED_EVERY, Departures
+from cluster.demo.expected import Entry, Expectation
 from cluster.demo.workload import Retry, Row
-from cluster.expected import Entry, Expectation
 
 AT_MS = 1_357_035_300_000
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from cluster.demo.expected import BoardSpec, Entry
 from cluster.demo.workload import InputError, OwnInput
-from cluster.expected import BoardSpec, Entry
 
 
 def test_own_csv(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from agent.crdt import flag
 from agent.crdt.cell import Value
-from cluster.checker.actors import Estimates
+from cluster.demo.check_actors import Estimates
 from cluster.demo.likes import Tap, plan_taps
 
 REGIONS = ("a", "b", "c")

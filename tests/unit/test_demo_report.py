@@ -2,10 +2,10 @@
 
 from collections import Counter
 
-from cluster.checker.scores import Verdict
 from cluster.commands.testing_and_repair.demo_report import document, summary
+from cluster.demo.check import Verdict
+from cluster.demo.latency import Latencies
 from cluster.demo.run import Result
-from cluster.local_ring.latency import Latencies
 
 
 def passed():

@@ -6,8 +6,8 @@ from datetime import datetime
 
 import pytest
 
-from cluster.expected import BoardSpec, Entry, Expectation, Place, ranked
-from cluster.expected_windows import WindowSpec, windows_at
+from cluster.demo.expected import BoardSpec, Entry, Expectation, Place, ranked
+from cluster.demo.windows import WindowSpec, windows_at
 
 MINUTE = 60_000
 T0 = 1_360_000_020_000  # a whole minute

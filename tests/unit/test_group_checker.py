@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from cluster.checker import groups
-from cluster.expected import BoardSpec, Entry, Expectation
+from cluster.demo import check_groups as groups
+from cluster.demo.expected import BoardSpec, Entry, Expectation
 
 
 @pytest.fixture

@@ -7,10 +7,10 @@ from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from cluster.checker.actors import SIGMA, SIGMAS
 from cluster.commands.common.terminal import plural, safe
+from cluster.demo.check_actors import SIGMA, SIGMAS
+from cluster.demo.latency import VISIBLE_S, Latencies
 from cluster.demo.run import CONVERGE_S, Result
-from cluster.local_ring.latency import VISIBLE_S, Latencies
 
 TIMEOUT_HINT = "Repeat on an idle machine; --folder DIR keeps the agents' logs."
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)

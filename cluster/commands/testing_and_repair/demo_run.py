@@ -22,10 +22,10 @@ from cluster.commands.testing_and_repair.demo_report import TIMEOUT_HINT, day, d
 from cluster.demo import replay
 from cluster.demo import run as story
 from cluster.demo.departures import EVERY, Departures
+from cluster.demo.latency import reported_lag_ms
 from cluster.demo.replay import ClockError
 from cluster.demo.run import Options, Result
 from cluster.demo.workload import OwnInput, Workload
-from cluster.local_ring.latency import reported_lag_ms
 from cluster.local_ring.ring import LocalRing, RingError
 from cluster.tables.errors import InputError
 

@@ -20,7 +20,7 @@ from agent.ranks.views import View
 from agent.region.overload import SAMPLES, Overload, Reads
 from agent.service.admin.rank_alarms import rank_alarms
 from agent.store.committer import Committer
-from cluster.expected import BoardSpec
+from cluster.demo.expected import BoardSpec
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing

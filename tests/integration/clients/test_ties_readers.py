@@ -28,7 +28,7 @@ from redis.asyncio import Redis
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import answer, send, serves
-from tests.property.tie_oracle import Line, OracleEntry, Rules, lines_of
+from tests.oracles.scores import Line, OracleEntry, Rules, lines_of
 from tests.unit.documents import ROOT, page
 from tests.waiting import eventually
 

@@ -8,18 +8,18 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from cluster.checker import finals
-from cluster.checker.actors import LIKES, UNIQUES
-from cluster.checker.groups import GROUPS
-from cluster.checker.scores import GONE
 from cluster.cli import main
 from cluster.commands.testing_and_repair.demo_report import summary
+from cluster.demo import check_finals as finals
 from cluster.demo import run as demo
+from cluster.demo.check import GONE
+from cluster.demo.check_actors import LIKES, UNIQUES
+from cluster.demo.check_groups import GROUPS
 from cluster.demo.departures import Departures
+from cluster.demo.expected import Expectation
 from cluster.demo.replay import Progress
 from cluster.demo.run import Options, Result
-from cluster.expected import Expectation
-from cluster.expected_windows import DAY_MS
+from cluster.demo.windows import DAY_MS
 from cluster.local_ring.ring import LocalRing
 
 

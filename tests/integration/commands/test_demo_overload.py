@@ -13,9 +13,9 @@ from redis.exceptions import RedisError
 from yarl import URL
 
 from cluster.commands.testing_and_repair.demo_report import document, summary
+from cluster.demo import busy
 from cluster.demo import run as demo
 from cluster.demo.departures import Departures
-from cluster.local_ring import busy
 from cluster.local_ring.agent import LocalAgent
 
 BUSY = {"code": "busy", "detail": "agent is overloaded", "definite": True}

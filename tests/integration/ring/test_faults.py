@@ -14,7 +14,7 @@ import pytest
 
 from agent.crdt.space import RING_SPACE
 from agent.store.lock import DATABASE
-from cluster.expected import BoardSpec, Entry, Expectation
+from cluster.demo.expected import BoardSpec, Entry, Expectation
 from cluster.local_ring.ring import LocalRing, RingError
 from tests.alarms import alarms_at, following_advice
 from tests.chaos import disks

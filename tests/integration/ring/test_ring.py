@@ -7,8 +7,8 @@ import random
 
 import aiohttp
 
-from cluster.checker.scores import check_everything
-from cluster.expected import BoardSpec, Entry, Expectation
+from cluster.demo.check import check_everything
+from cluster.demo.expected import BoardSpec, Entry, Expectation
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import add, define, ring_of, scores, send
 from tests.waiting import eventually

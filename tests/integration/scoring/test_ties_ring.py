@@ -20,7 +20,7 @@ from tests.integration.fixtures.ties_rig import (
     shows,
     write_all,
 )
-from tests.property.tie_oracle import ALL_START_MS, OracleEntry, Rules
+from tests.oracles.scores import ALL_START_MS, OracleEntry, Rules
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(300)]

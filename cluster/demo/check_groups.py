@@ -9,8 +9,8 @@ from urllib.parse import quote, urlencode
 
 import aiohttp
 
-from cluster.checker.scores import PAGE, Verdict, compare_board, fetch, place_of
-from cluster.expected import BoardSpec, Expectation, Place
+from cluster.demo.check import PAGE, Verdict, compare_board, fetch, place_of
+from cluster.demo.expected import BoardSpec, Expectation, Place
 from cluster.local_ring.agent import LocalAgent
 
 GROUPS = "groups"

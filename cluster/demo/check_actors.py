@@ -15,7 +15,7 @@ from urllib.parse import quote
 import aiohttp
 from redis.asyncio import Redis
 
-from cluster.checker.scores import (
+from cluster.demo.check import (
     PAGE,
     Verdict,
     compare_board,
@@ -24,7 +24,7 @@ from cluster.checker.scores import (
     place_of,
     read_sorted_sets,
 )
-from cluster.expected import BoardSpec, Expectation, Place, ranked
+from cluster.demo.expected import BoardSpec, Expectation, Place, ranked
 from cluster.local_ring.agent import LocalAgent
 
 SIGMA = 1.04 / 2**7  # 16,384 registers: 0.81 %

@@ -20,11 +20,11 @@ from urllib.parse import quote
 import aiohttp
 import msgpack
 
-from cluster.checker.scores import PAGE, Verdict, fetch
-from cluster.expected import ACTED, FINAL, BoardSpec, Expectation, Place
-from cluster.expected_windows import Window
+from cluster.demo.busy import patient_request
+from cluster.demo.check import PAGE, Verdict, fetch
+from cluster.demo.expected import ACTED, FINAL, BoardSpec, Expectation, Place
+from cluster.demo.windows import Window
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.busy import patient_request
 
 FINALS = "certified months"
 CERTIFIED_S = 600.0  # for all months together, because the agents certify them in any order

@@ -24,10 +24,10 @@ from redis.asyncio import Redis
 
 from agent.errors import first_error
 from agent.shards import shard_of
-from cluster.expected import ACTED, IN_REDIS, BoardSpec, Expectation, Place
-from cluster.expected_windows import ALL, Window
+from cluster.demo.busy import patient_request
+from cluster.demo.expected import ACTED, IN_REDIS, BoardSpec, Expectation, Place
+from cluster.demo.windows import ALL, Window
 from cluster.local_ring.agent import LocalAgent
-from cluster.local_ring.busy import patient_request
 
 PAGE = 1_000
 REDIS_PAGE = 5_000

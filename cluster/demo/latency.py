@@ -21,7 +21,7 @@ from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
 from agent.shards import shard_of
-from cluster.expected import BoardSpec
+from cluster.demo.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
 
 PROBE_BOARD = BoardSpec("probe", "sum", ties="member")

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from cluster.expected_windows import ALL, EPOCH_MS, EVER, STEP_MS, Window, WindowSpec, windows_at
+from cluster.demo.windows import ALL, EPOCH_MS, EVER, STEP_MS, Window, WindowSpec, windows_at
 
 # The budget for ties, as documented: 53 exact bits, the finest tick with which the window fits.
 EXACT_BITS = 53

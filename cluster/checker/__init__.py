@@ -1,1 +1,0 @@
-"""The checker: compares every region with the answers of plain Python."""
