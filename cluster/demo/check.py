@@ -1,23 +1,19 @@
-"""Checks every score, rank and counter of every region against the expected ones.
+"""Reads every score, rank, group and counter in every region, and compares it with the expectation.
 
-Each region is read twice, over its agent's HTTP API (all pages, then members one by one) and
-straight from its Redis, the way a game server would. Composite scores are decoded with the
-documented formula, worked out in cluster/expected.py and held against the `:meta` that the agent
-publishes. That all regions agree is never enough: they are held against the expectation.
-
-Every window of a board is compared, and of those that are kept no longer that they are gone. What
-actors do (`distinct`, `unique`) is compared in actors.py.
+Each window is read twice: through the API, and directly from Redis as a game server would.
+Expired windows must be gone, and each month that has closed must have final standings.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack
 from datetime import UTC, datetime, timedelta
-from typing import Any, cast
-from urllib.parse import quote
+from http import HTTPStatus
+from typing import Any, TypeVar, cast
+from urllib.parse import quote, urlencode
 
 import aiohttp
 from redis.asyncio import Redis
@@ -25,370 +21,278 @@ from redis.asyncio import Redis
 from agent.errors import first_error
 from agent.shards import shard_of
 from cluster.demo.busy import patient_request
-from cluster.demo.expected import ACTED, IN_REDIS, BoardSpec, Expectation, Place
-from cluster.demo.windows import ALL, Window
+from cluster.demo.expected import FINAL, IN_REDIS, Expectation, Place, Ranking, Row, Tally
+from cluster.demo.verdict import GroupLeader, ShownFinal, Verdict
+from cluster.demo.windows import ALL
 from cluster.local_ring.agent import LocalAgent
 
 PAGE = 1_000
-REDIS_PAGE = 5_000
-COUNTERS_AT_ONCE = 500
-SINGLES_MAX = 25  # members of each board that are also asked for one by one
-SHOWN_MAX = 20  # differences kept as text; all are counted
-GONE_EVERY = 5  # of so many windows that are kept no longer, one is also asked for over HTTP
-GONE_S = 20.0  # within which the agents have removed them from Redis
+POLL_S = 0.1
+SINGLES_MAX = 25  # members of each all-time window that are also requested one by one
+GONE_S = 20.0  # within which the agents have removed an expired window from Redis
+CERTIFIED_S = 600.0  # for all months together, because the agents certify them in any order
 SUBJECTS = {"all": "whole boards", "day": "days", "week": "weeks", "month": "months"}
-GONE, COUNTERS = "windows kept no longer", "counters"
+GONE, COUNTERS, GROUPS = "windows kept no longer", "counters", "groups"
+LIKES, UNIQUES, FINALS = "likes, by actor", "uniques", "certified months"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-
-@dataclass(slots=True)
-class Part:
-    """The result for one subject; `things` is how many of it one region has."""
-
-    things: int = 0
-    compared: int = 0
-    differences: int = 0
-
-
-@dataclass(slots=True)
-class Verdict:
-    """The result of a check: how many values were compared, and how many differ.
-
-    parts: the same by subject, for checks that have one.
-    timeouts: what did not happen in time, and so could not be compared.
-    """
-
-    compared: int = 0
-    differences: int = 0
-    shown: list[str] = field(default_factory=list)
-    parts: dict[str, Part] = field(default_factory=dict)
-    timeouts: list[str] = field(default_factory=list)
-
-    @property
-    def equal(self) -> bool:
-        """Whether something was compared, and nothing differed or timed out."""
-        return self.compared > 0 and not self.differences and not self.timeouts
-
-    def differ(self, text: str) -> None:
-        """Record a difference."""
-        self.differences += 1
-        if len(self.shown) < SHOWN_MAX:
-            self.shown.append(text)
-
-    def add(self, other: Verdict, subject: str | None = None) -> None:
-        """Add the result of another check, as one subject if that is given."""
-        self.compared += other.compared
-        self.differences += other.differences
-        self.shown = (self.shown + other.shown)[:SHOWN_MAX]
-        self.timeouts += other.timeouts
-        parts = dict(other.parts)
-        if subject is not None:
-            parts[subject] = Part(0, other.compared, other.differences)
-        for name, part in parts.items():
-            total = self.parts.setdefault(name, Part())
-            total.things += part.things
-            total.compared += part.compared
-            total.differences += part.differences
-
-
-def compare_board(
-    where: str, expected: Sequence[Place], seen: Sequence[Place], verdict: Verdict
-) -> None:
-    """Compare a whole board line by line; a tick of None in `seen` is ignored.
-
-    A member that is missing or in excess is named as such, not as a shift of all that follow.
-    """
-    by_member = {place.member: place for place in seen}
-    if len(by_member) != len(seen):
-        verdict.differ(f"{where}: {len(seen) - len(by_member)} members are shown twice")
-    known = set()
-    for want in expected:
-        known.add(want.member)
-        verdict.compared += 2
-        got = by_member.get(want.member)
-        if got is None:
-            verdict.differ(f"{where}: {want.member!r} is missing (rank {want.rank}, {want.score})")
-            continue
-        if got.score != want.score:
-            verdict.differ(f"{where}: {want.member!r} has {got.score}, expected {want.score}")
-        if got.rank != want.rank:
-            verdict.differ(
-                f"{where}: {want.member!r} has rank {got.rank}, expected {want.rank}"
-                f" (score {want.score})"
-            )
-        if got.tick is not None and got.tick != want.tick:
-            verdict.differ(
-                f"{where}: {want.member!r} was reached at tick {got.tick}, expected {want.tick}"
-            )
-    for place in seen:
-        if place.member not in known:
-            verdict.differ(f"{where}: {place.member!r} ({place.score}) should not be there")
-    order = [place.member for place in expected if place.member in by_member]
-    shown = [place.member for place in seen if place.member in known]
-    for want_member, got_member in zip(order, shown, strict=False):
-        if want_member != got_member:
-            verdict.differ(
-                f"{where}: {got_member!r} stands where {want_member!r} belongs"
-                f" (expected rank {next(p.rank for p in expected if p.member == want_member)})"
-            )
-            break
-
-
-def compare_counters(
-    where: str, expected: dict[str, int], seen: dict[str, int | None], verdict: Verdict
-) -> None:
-    """Compare counters by name; None stands for a missing one."""
-    for name, want in expected.items():
-        verdict.compared += 1
-        if seen.get(name) != want:
-            verdict.differ(f"{where}: counter {name!r} is {seen.get(name)}, expected {want}")
-    for name in seen.keys() - expected.keys():
-        verdict.differ(f"{where}: counter {name!r} should not be there")
-
-
-def from_redis(spec: BoardSpec, rows: Iterable[tuple[bytes, float]]) -> list[Place]:
-    """Decode a sorted set as a game server does, best first."""
-    places: list[Place] = []
-    for index, (member, composite) in enumerate(rows):
-        score, tick = spec.decode(int(composite))
-        shared = spec.ties == "shared" and places and places[-1].score == score
-        rank = places[-1].rank if shared else index + 1
-        places.append(Place(rank, member.decode(), score, tick))
-    return places
-
-
-def compare_meta(
-    where: str, spec: BoardSpec, meta: dict[bytes, bytes], verdict: Verdict, window: Window = ALL
-) -> None:
-    """Compare the `:meta` that the agent publishes with the board's definition."""
-    want = {"b": str(spec.tie_bits), "ties": spec.ties, "order": spec.order}
-    if spec.tie_bits:
-        want |= {"epoch_ms": str(window.start_ms), "tick_ms": str(spec.tick_ms(window))}
-    for name, value in want.items():
-        verdict.compared += 1
-        got = meta.get(name.encode(), b"").decode()
-        if got != value:
-            verdict.differ(f"{where}: meta {name} is {got!r}, expected {value!r}")
-
-
-def place_of(spec: BoardSpec, answer: dict[str, Any], window: Window = ALL) -> Place:
-    """Decode one line of an API answer."""
-    tick = None
-    if spec.tie_bits and answer.get("reached_at"):
-        moment = datetime.fromisoformat(answer["reached_at"])
-        tick = spec.tick_of((moment - _EPOCH) // timedelta(milliseconds=1), window)
-    return Place(answer["rank"], answer["member"], spec.stored(answer["score"]), tick)
-
-
-class _RegionCheck:
-    """Reads one region and compares it with the expectation."""
-
-    def __init__(
-        self,
-        region: LocalAgent,
-        expectation: Expectation,
-        session: aiohttp.ClientSession,
-        redis: Redis,
-    ) -> None:
-        self._region = region
-        self._expectation = expectation
-        self._session = session
-        self._redis = redis
-
-    async def window(self, spec: BoardSpec, window: Window) -> Verdict:
-        """Compare one window of a board, over HTTP and in Redis."""
-        verdict = Verdict()
-        expected = self._expectation.places(spec.name, window)
-        where = f"{spec.name} {window.id}"
-        base = f"{self._region.first_url}/v1/boards/{quote(spec.name, safe='')}/entries"
-        of = f"window={quote(window.id)}"
-        seen: list[Place] = []
-        start = "offset=0"
-        while True:
-            page = await fetch(self._session, f"{base}?{of}&{start}&limit={PAGE}")
-            seen += [place_of(spec, line, window) for line in page["entries"]]
-            if len(page["entries"]) < PAGE or page["next"] is None:
-                break
-            # On a sharded ring, `offset` reaches only the top 10,000.
-            start = f"cursor={page['next']}" if self._region.shards > 1 else f"offset={len(seen)}"
-        compare_board(f"{self._region.name} api {where}", expected, seen, verdict)
-        singles = SINGLES_MAX if window.name == "all" else 1
-        for want in expected[:: max(1, -(-len(expected) // singles))]:
-            answer = await _find(self._session, f"{base}/{quote(want.member, safe='')}?{of}")
-            got = None if answer is None else place_of(spec, answer, window)
-            verdict.compared += 1
-            if got is None or got[:3] != want[:3]:
-                verdict.differ(
-                    f"{self._region.name} api {where}: asked for {want.member!r}: {got},"
-                    f" expected {want}"
-                )
-        in_redis = self._expectation.places(spec.name, window, IN_REDIS)
-        await self._window_in_redis(spec, window, in_redis, verdict)
-        return verdict
-
-    async def _window_in_redis(
-        self, spec: BoardSpec, window: Window, expected: Sequence[Place], verdict: Verdict
-    ) -> None:
-        where = f"{self._region.name} redis {spec.name} {window.id}"
-        keys = self._region.keys(f"{spec.name}:{window.id}")
-        rows = await read_sorted_sets(self._redis, keys, low=spec.low)
-        compare_board(where, expected, from_redis(spec, rows), verdict)
-        if expected:
-            meta = cast("dict[bytes, bytes]", await self._redis.hgetall(f"{keys[0]}:meta"))
-            compare_meta(where, spec, meta, verdict, window)
-
-    async def gone(self, board: str, windows: Sequence[Window]) -> Verdict:
-        """Check that expired windows are no longer shown."""
-        verdict = Verdict()
-        base = f"{self._region.first_url}/v1/boards/{quote(board, safe='')}/entries"
-        for window in windows[::GONE_EVERY]:
-            verdict.compared += 1
-            url = f"{base}?window={quote(window.id)}"
-            async with patient_request(self._session, "GET", url) as response:
-                code = (await response.json()).get("code")
-            if code != "unknown_window":
-                verdict.differ(
-                    f"{self._region.name} api {board} {window.id}: should be gone, but is answered"
-                    f" {response.status} {code or ''}"
-                )
-        left = set(windows)
-        end = time.monotonic() + GONE_S
-        while left and time.monotonic() < end:
-            for window in list(left):
-                keys = self._region.keys(f"{board}:{window.id}")
-                if not await self._redis.exists(*keys, *(f"{key}:meta" for key in keys)):
-                    left.discard(window)
-            await asyncio.sleep(0.05 if left else 0)
-        verdict.compared += len(windows) - len(left)
-        verdict.timeouts += (
-            f"{self._region.name} redis {board} {window.id}: not removed within {GONE_S:.0f} s"
-            for window in sorted(left)
-        )
-        return verdict
-
-    async def counters(self) -> Verdict:
-        """Compare all counters, over HTTP and in Redis."""
-        verdict, expected = Verdict(), self._expectation.counters
-        seen: dict[str, int | None] = {}
-        for name in expected:
-            url = f"{self._region.first_url}/v1/counters/{quote(name, safe='')}"
-            seen[name] = (await fetch(self._session, url))["value"]
-        compare_counters(f"{self._region.name} api", expected, seen, verdict)
-        names = list(expected)
-        in_redis: dict[str, int | None] = {}
-        for start in range(0, len(names), COUNTERS_AT_ONCE):
-            some = names[start : start + COUNTERS_AT_ONCE]
-            shards = self._region.keys("", "ct")
-            keys = [shards[shard_of(name.encode(), len(shards))] + name for name in some]
-            values = await self._redis.mget(keys)
-            in_redis.update(
-                (name, None if value is None else int(value))
-                for name, value in zip(some, values, strict=True)
-            )
-        compare_counters(f"{self._region.name} redis", expected, in_redis, verdict)
-        return verdict
-
-
-class _Plan:
-    """The windows to compare, and the expired ones that must be gone."""
-
-    def __init__(self, expectation: Expectation, now_ms: int | None) -> None:
-        self.windows: list[tuple[BoardSpec, Window]] = []
-        self.gone: dict[str, list[Window]] = {}
-        for name, spec in expectation.boards.items():
-            if spec.rule in ACTED:
-                continue
-            for window in expectation.windows(name) or [ALL]:
-                over = window.kept_ms is not None and now_ms is not None
-                if over and cast("int", window.kept_ms) <= cast("int", now_ms):
-                    self.gone.setdefault(name, []).append(window)
-                else:
-                    self.windows.append((spec, window))
+Outcome = TypeVar("Outcome")
 
 
 async def check_everything(
-    regions: Iterable[LocalAgent],
+    agents: Iterable[LocalAgent],
     expectation: Expectation,
     now_ms: int | None = None,
     report_progress: Callable[[int, int], None] | None = None,
 ) -> Verdict:
-    """Check all boards with exact numbers, in all windows, and all counters, in all regions.
+    """Check all windows of all boards, and all counters, at these agents.
 
     Args:
-        now_ms: the boards' time; None where no window is over.
+        now_ms: the boards' time; None where no window has closed.
         report_progress: called with the number of compared windows, and of all.
 
     Raises:
-        aiohttp.ClientError, redis.RedisError: a region can't be read.
+        aiohttp.ClientError, redis.RedisError, TimeoutError: a region cannot be read.
     """
-    plan, verdict, places = _Plan(expectation, now_ms), Verdict(), list(regions)
-    done = 0
-
-    async def check(region: LocalAgent) -> None:
-        nonlocal done
-        async with Redis.from_url(region.redis_url) as redis:
-            region_check = _RegionCheck(region, expectation, session, redis)
-            for spec, window in plan.windows:
-                verdict.add(await region_check.window(spec, window), SUBJECTS[window.name])
-                done += 1
-                if report_progress is not None:
-                    report_progress(done, len(plan.windows) * len(places))
-            for board, windows in plan.gone.items():
-                verdict.add(await region_check.gone(board, windows), GONE)
-            verdict.add(await region_check.counters(), COUNTERS)
-
-    try:
-        async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
-            for region in places:
-                group.create_task(check(region))
-    except ExceptionGroup as failed:
-        raise first_error(failed) from failed
-    for _, window in plan.windows:
-        verdict.parts[SUBJECTS[window.name]].things += 1
-    if plan.gone:
-        verdict.parts[GONE].things = sum(map(len, plan.gone.values()))
-    verdict.parts[COUNTERS].things = len(expectation.counters)
+    verdict, windows = Verdict(), list[tuple[Ranking, Tally]]()
+    for name, spec in expectation.boards.items():
+        tallies = expectation.tallies[name] or {ALL: Tally(spec)}
+        windows += [(Ranking(spec, window), tallies[window]) for window in sorted(tallies)]
+    async with AsyncExitStack() as stack:
+        session, regions = await stack.enter_async_context(aiohttp.ClientSession()), []
+        for agent in agents:
+            redis = await stack.enter_async_context(Redis.from_url(agent.redis_url))
+            regions.append(_RegionCheck(agent, session, redis, verdict))
+        check = _RingCheck(regions, verdict, now_ms or 0)
+        for done, (ranking, tally) in enumerate(windows, 1):
+            await check.window(ranking, tally)
+            if report_progress is not None:
+                report_progress(done, len(windows))
+        await check.counters(expectation.counters)
     return verdict
 
 
-async def read_sorted_sets(
-    redis: Redis, keys: Iterable[str], *, low: bool
-) -> list[tuple[bytes, float]]:
-    """Read whole sorted sets, one for each shard, as (member, score), best first.
+class _RingCheck:
+    """Decides what to compare in each window, and compares it in all regions at once."""
 
-    Raises:
-        redis.RedisError: Redis can't be reached.
-    """
-    rows: list[tuple[bytes, float]] = []
-    for key in keys:
-        start, page = 0, [(b"", 0.0)]
-        while page:
-            stop = start + REDIS_PAGE - 1
-            answer = await redis.zrange(key, start, stop, withscores=True)
-            page = cast("list[tuple[bytes, float]]", answer)
-            rows += page
-            start += len(page)
-    return sorted(rows, key=lambda row: (row[1], row[0]), reverse=not low)
+    def __init__(self, regions: Sequence[_RegionCheck], verdict: Verdict, now_ms: int) -> None:
+        self._regions, self._verdict, self._now_ms = regions, verdict, now_ms
+        self._certified_by_s = time.monotonic() + CERTIFIED_S
+
+    async def window(self, ranking: Ranking, tally: Tally) -> None:
+        spec, window, rows = ranking.spec, ranking.window, tally.rows()
+        subject = self._verdict.subject
+        if window.kept_ms is not None and window.kept_ms <= self._now_ms:
+            with subject(GONE, 1):
+                await self._everywhere(lambda region: region.gone(ranking))
+        elif spec.rule == "unique":
+            with subject(UNIQUES, len(rows)):
+                estimates = await self._estimates(ranking, rows)
+                await self._everywhere(lambda region: region.window(ranking, estimates))
+        elif spec.rule == "distinct":
+            with subject(LIKES, sum(map(len, tally.actors.values()))):
+                await self._everywhere(lambda region: region.window(ranking, rows))
+                await self._everywhere(lambda region: region.actors(ranking, tally.actors))
+        else:
+            with subject(SUBJECTS[window.name], 1):
+                await self._everywhere(lambda region: region.window(ranking, rows))
+        for grouping in spec.groupings:
+            await self._groups(ranking, grouping, tally.group_rows(grouping))
+        if window.name == "month" and window.closes_ms <= self._now_ms:
+            with subject(FINALS, 1):
+                await self._final(ranking, ranking.places(rows, FINAL))
+
+    async def counters(self, expected: Mapping[str, int]) -> None:
+        with self._verdict.subject(COUNTERS, len(expected)):
+            await self._everywhere(lambda region: region.counters(expected))
+
+    async def _estimates(self, ranking: Ranking, truths: Sequence[Row]) -> list[Row]:
+        """Check the first region's estimates. Returns them, since all regions must be equal."""
+        scores = {place.member: place.score for place in await self._regions[0].places(ranking)}
+        for member, truth, _ in truths:
+            if not self._verdict.estimates.take(member, truth, scores.setdefault(member, 0)):
+                what = f"{ranking.spec.name}: the estimate of {member!r}"
+                self._verdict.differ(f"{what} is {scores[member]}, expected about {truth}")
+        return [(member, scores[member], reached_ms) for member, _, reached_ms in truths]
+
+    async def _groups(self, ranking: Ranking, grouping: str, rows: Mapping[str, list[Row]]) -> None:
+        groups = {value: ranking.places(rows[value]) for value in sorted(rows)}
+        with self._verdict.subject(GROUPS, len(groups)):
+            await self._everywhere(lambda region: region.groups(ranking, grouping, groups))
+        self._verdict.groups += [
+            GroupLeader(ranking.spec.name, f"{grouping}:{value}", len(places), *places[0][1:3])
+            for value, places in groups.items()
+        ]
+
+    async def _final(self, ranking: Ranking, places: Sequence[Place]) -> None:
+        board, window = ranking.spec.name, ranking.window.id
+        hashes = await self._everywhere(lambda it: it.final(ranking, places, self._certified_by_s))
+        if not all(hashes):  # already reported
+            return
+        self._verdict.compare(f"the number of hashes of {board} {window}", len({*hashes}), 1)
+        if len({*hashes}) == 1:
+            final = ShownFinal(board, window, len(places), hashes[0], places[0].member)
+            self._verdict.finals.append(final)
+
+    async def _everywhere(
+        self, check: Callable[[_RegionCheck], Coroutine[None, None, Outcome]]
+    ) -> list[Outcome]:
+        try:
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(check(region)) for region in self._regions]
+        except ExceptionGroup as failed:
+            raise first_error(failed) from failed
+        return [task.result() for task in tasks]
 
 
-async def fetch(session: aiohttp.ClientSession, url: str) -> dict[str, Any]:
+class _RegionCheck:
+    """Reads one region, and records each comparison in a verdict."""
+
+    def __init__(
+        self, agent: LocalAgent, session: aiohttp.ClientSession, redis: Redis, verdict: Verdict
+    ) -> None:
+        self._agent, self._session, self._redis, self._verdict = agent, session, redis, verdict
+        self._gone_by_s = 0.0  # one deadline for all windows, from the first wait
+
+    async def window(self, ranking: Ranking, rows: Sequence[Row]) -> None:
+        """Compare all pages of a window, some single members, its sorted sets and its `:meta`."""
+        verdict, where, expected = self._verdict, self._where(ranking), ranking.places(rows)
+        verdict.compare_board(f"{where} in the API", await self.places(ranking), expected)
+        singles = SINGLES_MAX if ranking.window == ALL else 1
+        for place in expected[:: max(1, -(-len(expected) // singles))]:
+            row = await self._get(ranking, f"entries/{quote(place.member, safe='')}", may_lack=True)
+            actual = row.get("rank"), row.get("member"), row.get("score")
+            verdict.compare(f"{where}: the lookup of {place.member!r}", actual, place[:3])
+        keys, sorted_set = self._keys(ranking), list[tuple[bytes, float]]()
+        for key in keys:
+            sorted_set += cast("Any", await self._redis.zrange(key, 0, -1, withscores=True))
+        in_redis = ranking.decode(sorted_set)
+        verdict.compare_board(f"{where} in Redis", in_redis, ranking.places(rows, IN_REDIS))
+        fields = {"b": ranking.tie_bits, "ties": ranking.spec.ties, "order": ranking.spec.order}
+        if ranking.tie_bits:
+            fields |= {"epoch_ms": ranking.window.start_ms, "tick_ms": ranking.tick_ms}
+        meta = await self._redis.hgetall(f"{keys[0]}:meta")
+        for name, value in fields.items() if rows else ():
+            verdict.compare(f"{where}: meta {name}", meta.get(name.encode()), str(value).encode())
+
+    async def places(self, ranking: Ranking, **query: str) -> list[Place]:
+        """Read all pages of a window, or of one of its groups."""
+        places = []
+        for row in await self._items(ranking, "entries", "entries", **query):
+            tick = None
+            if row.get("reached_at"):
+                since_epoch = datetime.fromisoformat(row["reached_at"]) - _EPOCH
+                tick = ranking.tick_of(since_epoch // timedelta(milliseconds=1))
+            places.append(Place(row["rank"], row["member"], row["score"], tick))
+        return places
+
+    async def gone(self, ranking: Ranking) -> None:
+        """Check that an expired window is no longer served, and wait until it has left Redis."""
+        where, keys = self._where(ranking), self._keys(ranking)
+        code = (await self._get(ranking, "entries", may_lack=True)).get("code")
+        self._verdict.compare(f"{where}: the error code", code, "unknown_window")
+        while await self._redis.exists(*keys, *(f"{key}:meta" for key in keys)):
+            self._gone_by_s = self._gone_by_s or time.monotonic() + GONE_S
+            if time.monotonic() > self._gone_by_s:
+                self._verdict.timeouts.append(f"{where}: not removed within {GONE_S:.0f} s")
+                return
+            await asyncio.sleep(POLL_S)
+        self._verdict.compared += 1
+
+    async def actors(self, ranking: Ranking, expected: Mapping[str, set[str]]) -> None:
+        """Compare each member's actors, one by one."""
+        for member, actors in expected.items():
+            listed = {*await self._items(ranking, f"actors/{quote(member, safe='')}", "actors")}
+            for actor in sorted(actors | listed):
+                what = f"{self._where(ranking)}: the like of {actor!r} for {member!r}"
+                self._verdict.compare(what, actor in listed, actor in actors)
+
+    async def groups(
+        self, ranking: Ranking, grouping: str, expected: Mapping[str, Sequence[Place]]
+    ) -> None:
+        """Compare the list of groups, all pages of each, and one member's rank in its group."""
+        verdict, where = self._verdict, self._where(ranking)
+        listed = await self._items(ranking, f"groups/{grouping}", "groups")
+        sizes = {value: len(places) for value, places in expected.items()}
+        verdict.compare(f"{where}: {grouping}", {it["value"]: it["size"] for it in listed}, sizes)
+        for value, places in expected.items():
+            group, middle = f"{grouping}:{value}", places[len(places) // 2]
+            actual = await self.places(ranking, group=group)
+            verdict.compare_board(f"{where} {group}", actual, places)
+            path = f"entries/{quote(middle.member, safe='')}"
+            row = await self._get(ranking, path, may_lack=True, group=grouping)
+            verdict.compare(
+                f"{where}: the group, rank and total of {middle.member!r}",
+                (row.get("group"), row.get("rank"), row.get("total")),
+                (group, middle.rank, len(places)),
+            )
+
+    async def final(self, ranking: Ranking, expected: Sequence[Place], deadline_s: float) -> str:
+        """Wait for final standings and compare them. Returns their hash; empty without any."""
+        where, path = self._where(ranking), f"windows/{ranking.window.id}/final?limit={PAGE}"
+        url = f"{self._board_url(ranking)}/{path}"
+        while (page := await self._if_certified(url)) is None:
+            if time.monotonic() > deadline_s:
+                self._verdict.timeouts.append(f"{where}: not certified in {CERTIFIED_S:.0f} s")
+                return ""
+            await asyncio.sleep(POLL_S)
+        if "certificate" not in page:
+            self._verdict.differ(f"{where}: {page.get('code')}: {page.get('detail')}")
+            return ""
+        rows = page["entries"]
+        while len(rows) < page["total"]:
+            rows += (await fetch(self._session, f"{url}&offset={len(rows)}"))["entries"]
+        actual = [Place(row["rank"], row["member"], row["score"], None) for row in rows]
+        self._verdict.compare_board(f"{where} in the final standings", actual, expected)
+        return str(page["certificate"]["hash"])
+
+    async def counters(self, expected: Mapping[str, int]) -> None:
+        """Compare all counters, in the API and in Redis."""
+        prefixes = self._agent.keys("", "ct")
+        for name, value in expected.items():
+            what = f"{self._agent.name}: counter {name!r}"
+            url = f"{self._agent.first_url}/v1/counters/{quote(name, safe='')}"
+            counter = await fetch(self._session, url)
+            self._verdict.compare(f"{what} in the API", counter["value"], value)
+            text = await self._redis.get(prefixes[shard_of(name.encode(), len(prefixes))] + name)
+            self._verdict.compare(f"{what} in Redis", text and int(text), value)
+
+    async def _if_certified(self, url: str) -> Any:
+        """The first page of final standings, or a permanent error; None until there is either."""
+        async with self._session.get(url) as response:
+            return None if response.status in (404, 503) else await response.json()
+
+    async def _items(self, ranking: Ranking, path: str, field: str, **query: str) -> list[Any]:
+        items: list[Any] = []
+        while True:
+            page = await self._get(ranking, path, may_lack=False, limit=str(PAGE), **query)
+            items += page[field]
+            if page["next"] is None:
+                return items
+            query["cursor"] = page["next"]
+
+    async def _get(self, ranking: Ranking, path: str, *, may_lack: bool, **query: str) -> Any:
+        parameters = urlencode({"window": ranking.window.id, **query})
+        url = f"{self._board_url(ranking)}/{path}?{parameters}"
+        return await fetch(self._session, url, may_lack=may_lack)
+
+    def _board_url(self, ranking: Ranking) -> str:
+        return f"{self._agent.first_url}/v1/boards/{ranking.spec.name}"
+
+    def _keys(self, ranking: Ranking) -> list[str]:
+        return self._agent.keys(f"{ranking.spec.name}:{ranking.window.id}")
+
+    def _where(self, ranking: Ranking) -> str:
+        return f"{self._agent.name} {ranking.spec.name} {ranking.window.id}"
+
+
+async def fetch(session: aiohttp.ClientSession, url: str, *, may_lack: bool = False) -> Any:
     """GET a document, and wait while the agent is overloaded or the window is being rebuilt.
 
-    Raises:
-        aiohttp.ClientError: the agent can't be reached, or rejects the request.
-        TimeoutError: the agent is still unavailable.
+    Args:
+        may_lack: return the problem document of a 404, instead of raising an error.
     """
     async with patient_request(session, "GET", url) as response:
-        response.raise_for_status()
-        document: dict[str, Any] = await response.json()
-        return document
-
-
-async def _find(session: aiohttp.ClientSession, url: str) -> dict[str, Any] | None:
-    """GET a document; None for a 404."""
-    async with patient_request(session, "GET", url) as response:
-        if response.status == 404:
-            return None
-        response.raise_for_status()
-        document: dict[str, Any] = await response.json()
-        return document
+        if not (may_lack and response.status == HTTPStatus.NOT_FOUND):
+            response.raise_for_status()
+        return await response.json()

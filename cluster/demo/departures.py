@@ -13,9 +13,9 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 from pathlib import Path
 
-from cluster.demo.expected import BoardSpec, Entry
-from cluster.demo.windows import DAY_MS, WindowSpec
+from cluster.demo.expected import Entry
 from cluster.demo.workload import Pace, Retry, Row
+from cluster.local_ring.board_spec import DAY_MS, BoardSpec, WindowSpec
 
 DEPARTURES = Path(__file__).with_name("departures-2013.csv.gz")
 DEPARTURES_ROWS = 336_776

@@ -21,8 +21,8 @@ from redis.asyncio import Redis
 from redis.exceptions import RedisError
 
 from agent.shards import shard_of
-from cluster.demo.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.board_spec import BoardSpec
 
 PROBE_BOARD = BoardSpec("probe", "sum", ties="member")
 POLL_S = 0.001

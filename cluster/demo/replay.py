@@ -23,8 +23,9 @@ import msgspec
 
 from agent.errors import first_error
 from cluster.demo.busy import patient_request
-from cluster.demo.expected import BoardSpec, Entry, Expectation
+from cluster.demo.expected import Entry, Expectation
 from cluster.demo.workload import Row, Workload
+from cluster.local_ring.board_spec import BoardSpec
 
 
 class ClockError(Exception):
@@ -265,7 +266,7 @@ class Replay:
             self._add(batch, entry)
             self.progress.keys += entry.key is not None
         for name in row.counters:
-            self._expectation.count_counter(name, 1)
+            self._expectation.counters[name] += 1
             batch.counters[name] += 1
         for region, entry in row.retries:
             self.progress.resent += 1

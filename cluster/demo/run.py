@@ -22,10 +22,7 @@ from typing import Any
 import aiohttp
 
 from agent.errors import StoreError, first_error
-from cluster.demo.check import Verdict, check_everything
-from cluster.demo.check_actors import Estimates, check_actors
-from cluster.demo.check_finals import ShownFinal, check_finals
-from cluster.demo.check_groups import GroupLeader, check_groups
+from cluster.demo.check import check_everything
 from cluster.demo.expected import Expectation
 from cluster.demo.latency import (
     PROBE_BOARD,
@@ -36,6 +33,7 @@ from cluster.demo.latency import (
 )
 from cluster.demo.likes import Tap, TapCounts, Taps, plan_taps, send_taps
 from cluster.demo.replay import REQUEST_S, Clocks, Progress, Replay
+from cluster.demo.verdict import Verdict
 from cluster.demo.windows import EPOCH_MS
 from cluster.demo.workload import Workload
 from cluster.local_ring.ring import LocalRing
@@ -93,9 +91,6 @@ class Result:
     keyed: Keyed = field(default_factory=Keyed)
     times: tuple[int, int] | None = None
     taps: TapCounts | None = None
-    groups: list[GroupLeader] = field(default_factory=list)
-    estimates: Estimates = field(default_factory=Estimates)
-    finals: list[ShownFinal] = field(default_factory=list)
     verdict: Verdict = field(default_factory=Verdict)
     check_s: float = 0.0
     loaded: Latencies = field(default_factory=Latencies)
@@ -209,7 +204,10 @@ async def run(
             now_ms = (replay.progress.at_ms or 0) + workload.pace.rest_ms
             result.times = workload.pace.starts_ms, now_ms
             await clocks.move_all(now_ms)
-        await _check(ring, expectation, now_ms, result, say, report_check)
+        say("checking scores, ranks and final standings in every region, over HTTP and in Redis")
+        began_s, agents = time.monotonic(), ring.agents.values()
+        result.verdict = await check_everything(agents, expectation, now_ms, report_check)
+        result.check_s = time.monotonic() - began_s
         if len(workload.regions) > 1:
             say("measuring how long a write takes to reach another region's Redis")
             end = time.monotonic() + options.calm_s
@@ -233,65 +231,30 @@ def _measure_sizes(ring: LocalRing, result: Result) -> None:
             result.unmeasured.append(f"the cells of {name} ({error})")
 
 
-async def _check(
-    ring: LocalRing,
-    expectation: Expectation,
-    now_ms: int | None,
-    result: Result,
-    say: Say,
-    report_check: ReportCheck | None,
-) -> None:
-    """Compare every score, group, actor and final in every region."""
-    say("checking scores, ranks and final standings in every region, over HTTP and in Redis")
-    began, agents = time.monotonic(), ring.agents.values()
-    try:
-        async with asyncio.TaskGroup() as group:
-            scores = group.create_task(check_everything(agents, expectation, now_ms, report_check))
-            groups = group.create_task(check_groups(agents, expectation))
-            actors = group.create_task(check_actors(agents, expectation))
-            finals = group.create_task(check_finals(agents, expectation, now_ms))
-    except ExceptionGroup as failed:
-        raise first_error(failed) from failed
-    result.verdict = scores.result()
-    verdict, result.groups = groups.result()
-    result.verdict.add(verdict)
-    verdict, result.estimates = actors.result()
-    result.verdict.add(verdict)
-    verdict, result.finals = finals.result()
-    result.verdict.add(verdict)
-    result.check_s = time.monotonic() - began
-
-
 async def _replay(
     replay: Replay, ring: LocalRing, prober: Prober, story: _CutScenario, watch: Watch
 ) -> None:
     """Replay with a progress display, and measure latency between the connected regions."""
-    try:
-        await _replay_and_measure(replay, ring, prober, story, watch)
-    except ExceptionGroup as group:
-        raise first_error(group) from group
-
-
-async def _replay_and_measure(
-    replay: Replay, ring: LocalRing, prober: Prober, story: _CutScenario, watch: Watch
-) -> None:
     connected = [name for name in ring.agents if name != story.victim]
-    async with asyncio.TaskGroup() as group:
-        shown = group.create_task(watch(replay.progress, ring))
-        if story.will_heal:
-            group.create_task(story.measure_catch_up())
-            group.create_task(story.tap())
-        probes = None
-        if len(connected) > 1:
-            probes = group.create_task(
-                prober.run(
-                    connected, LOADED_PROBES_PER_S, lambda: replay.progress.ended is not None
+    try:
+        async with asyncio.TaskGroup() as group:
+            shown = group.create_task(watch(replay.progress, ring))
+            if story.will_heal:
+                group.create_task(story.measure_catch_up())
+                group.create_task(story.tap())
+            probes = None
+            if len(connected) > 1:
+                probes = group.create_task(
+                    prober.run(
+                        connected, LOADED_PROBES_PER_S, lambda: replay.progress.ended is not None
+                    )
                 )
-            )
-        try:
-            await replay.run(story.session)
-        finally:
-            shown.cancel()
+            try:
+                await replay.run(story.session)
+            finally:
+                shown.cancel()
+    except ExceptionGroup as failed:
+        raise first_error(failed) from failed
     if probes is not None:
         story.result.loaded = probes.result()
 

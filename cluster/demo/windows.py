@@ -1,18 +1,17 @@
-"""Plain-Python oracle for windows: which windows a time is in, and their bounds.
+"""The days, weeks and months in which the demo expects an entry to count.
 
-Written from docs/reference/api.md alone, on the standard library's time zones; shares no code with
-agents.
+This follows docs/reference/api.md and shares no code with the agent.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-DAY_MS = 86_400_000
+from cluster.local_ring.board_spec import DAY_MS, WindowSpec
+
 # `all` spans 2000 to 2063. A clock change makes a window longer, by at most three hours.
 EPOCH_MS = 946_684_800_000
 _ALL_SPAN_MS = 1_988_150_400_000
@@ -46,27 +45,6 @@ class Window(NamedTuple):
 
 
 ALL = Window("all", "all", EPOCH_MS, EPOCH_MS + _ALL_SPAN_MS, _ALL_SPAN_MS, None, _NEVER_MS)
-
-
-@dataclass(frozen=True, slots=True)
-class WindowSpec:
-    """A window as a board's owner writes it; `grace_days` and `keep_days` not for `all`."""
-
-    name: str
-    zone: str = "UTC"
-    grace_days: int = 0
-    keep_days: int = 0
-
-    def document(self) -> dict[str, Any]:
-        """Its place in the body of PUT /v1/boards/{board}."""
-        if self.name == "all":
-            return {"name": "all"}
-        times = {"grace": f"{self.grace_days}d", "keep": f"{self.keep_days}d"}
-        return {"name": self.name, "zone": self.zone, **times}
-
-
-EVER = (WindowSpec("all"),)
-"""The windows of a board that names none."""
 
 
 def windows_at(specs: tuple[WindowSpec, ...], at_ms: int) -> list[Window]:

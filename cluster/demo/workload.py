@@ -34,7 +34,8 @@ from agent.boards.definition import Definition, check
 from agent.crdt.space import BOARD_NAME
 from agent.errors import TallyringError
 from agent.host.text_files import TextFileError, decode_text
-from cluster.demo.expected import BoardSpec, Entry
+from cluster.demo.expected import Entry
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.tables.errors import InputError
 from cluster.tables.fields import Field
 from cluster.tables.records import NULLS, Record, rereadable

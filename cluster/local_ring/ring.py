@@ -31,7 +31,6 @@ import aiohttp
 from agent.errors import StoreError
 from agent.ranks.embedded import as_agent
 from agent.store.lock import locked, wait_for_flush
-from cluster.demo.expected import BoardSpec
 from cluster.local_ring.agent import (
     AgentProcess,
     LocalAgent,
@@ -39,6 +38,7 @@ from cluster.local_ring.agent import (
     has_loopback_addresses,
     release_ports,
 )
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.proxy import Proxy
 
 READY_S = 60.0
@@ -59,7 +59,7 @@ class LocalRing:
         names: the agents' names, which are their regions too.
         folder: where everything is kept; a temporary folder, removed at the end, by default.
         links: put a proxy in front of each agent.
-        redis_urls: by name, a server from `rank_servers` to use instead of an embedded Valkey.
+        redis_urls: by name, a server to use instead of an embedded Valkey.
         settings: more settings for every agent: {"section": {"field": value}}.
         ports: by name, the preferred port, used if it is free or was reserved by `free_port`.
             The agent's Valkey prefers that port plus 10.

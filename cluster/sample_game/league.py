@@ -12,8 +12,7 @@ from typing import Any
 
 import aiohttp
 
-from cluster.demo.expected import BoardSpec
-from cluster.demo.windows import DAY_MS, WindowSpec
+from cluster.local_ring.board_spec import DAY_MS, BoardSpec, WindowSpec
 from cluster.local_ring.ring import RingError
 
 # The long grace period lets `start_league` write the matches of earlier days.

@@ -9,7 +9,7 @@ from typing import Any
 
 import aiohttp
 
-from cluster.demo.windows import DAY_MS
+from cluster.local_ring.board_spec import DAY_MS
 
 # The fraction of players that like each puzzle in the long run.
 PUZZLES = {"1": 0.9, "2": 0.3, "3": 0.7, "4": 0.1, "5": 0.5}

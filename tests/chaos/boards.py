@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cluster.demo.expected import BoardSpec
+from cluster.local_ring.board_spec import BoardSpec
 
 COUNTERS = "counters"  # built in
 SUMS, BESTS, LATEST = "chaos-sum", "chaos-best", "chaos-latest"

@@ -14,8 +14,8 @@ from typing import Any
 
 import aiohttp
 
-from cluster.demo.expected import BoardSpec
 from cluster.demo.windows import Window
+from cluster.local_ring.board_spec import BoardSpec
 from tests.chaos.clients import REQUEST_S, request
 from tests.chaos.finals_judge import Contest, Played, Served
 from tests.chaos.ledger import Ledger, Outcome

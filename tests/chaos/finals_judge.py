@@ -12,10 +12,12 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from cluster.demo.expected import FINAL, BoardSpec, ranked
+from cluster.demo.expected import FINAL
 from cluster.demo.windows import Window
+from cluster.local_ring.board_spec import BoardSpec
 from tests.chaos.layout import region_of
 from tests.chaos.ledger import Loss, Outcome
+from tests.oracles.scores import Rules, ranked
 
 MAJORITY_MIN = 2  # of the three or more agents that a deadline needs
 
@@ -103,8 +105,12 @@ def _wrong_rows(contest: Contest, served: Served, losses: Collection[Loss]) -> I
     excused = {name for name, entry in contest.entries.items() if entry.agent in absent}
     if missing := _required(contest, losses) - excused - members:
         yield f"INCOMPLETE: {len(members)} members, without {sorted(missing)}"
-    entries = [(name, contest.entries[name].score, contest.entries[name].at_ms) for name in members]
-    expected = tuple(place[:3] for place in ranked(contest.spec, entries, contest.window, FINAL))
+    spec, window, entries = contest.spec, contest.window, contest.entries
+    rules = Rules(
+        spec.rule, spec.order, spec.ties, start_ms=window.start_ms, span_ms=window.span_ms
+    )
+    standings = {name: (entries[name].score, entries[name].at_ms) for name in members}
+    expected = tuple(line[:3] for line in ranked(rules, standings, FINAL))
     if served.rows != expected:
         yield f"with WRONG RANKS OR SCORES: {served.rows}, expected {expected}"
     if served.total != len(served.rows):

@@ -16,8 +16,9 @@ import aiohttp
 from redis.exceptions import RedisError
 
 from bench.local_reader import LocalReader
-from cluster.demo.check import Verdict, check_everything
+from cluster.demo.check import check_everything
 from cluster.demo.expected import Entry, Expectation
+from cluster.demo.verdict import Verdict
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
 from tests.chaos import disks
@@ -508,7 +509,7 @@ def _expectation(values: Mapping[tuple[str, str], int]) -> Expectation:
     for (board, member), score in values.items():
         expected.count(Entry(board, member, score, at_ms=0))
         if board == COUNTERS:
-            expected.count_counter(member, score)
+            expected.counters[member] = score
     return expected
 
 

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from agent.boards.definition import Definition
 from agent.crdt.cell import Key, MemberKey, Value
+from tests.oracles.scores import standing_of
 from tests.simulator import plain
 from tests.simulator.history import History
 from tests.simulator.keyed import Applied, KeyedEntries
@@ -165,7 +166,7 @@ class Corrections:
             or (entry.follows is not None and entry.follows[:3] == order[:3])
             or (latest and entry.at_ms > order.at_ms)
         ]
-        if latest:
-            return max((e.at_ms, e.number) for e in counting)[1] if counting else base.score
-        scores = [entry.number for entry in counting] + ([] if base.score is None else [base.score])
-        return (min if definition.low else max)(scores, default=None)
+        results = [(entry.number, entry.at_ms) for entry in counting]
+        if base.score is not None:
+            results.append((base.score, plain.NEVER_MS))  # on `latest`, any entry wins over it
+        return standing_of(definition.rule, results, definition.order)[0] if results else None

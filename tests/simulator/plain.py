@@ -1,8 +1,7 @@
-"""Plain-integer oracle: what every board must show.
+"""Decodes cells with plain integers: their scores, windows and records, and what may be gone.
 
-It says what cells add up to, which windows of UTC a time falls in, what a record says, and which
-cells may be gone. From the product it takes only the HyperLogLog estimate and the overlap of
-discounts.
+The scoring rules and the calendar come from tests/oracles/. From the product, this takes only the
+HyperLogLog estimate and the overlap of discounts.
 """
 
 from __future__ import annotations
@@ -20,6 +19,8 @@ from agent.boards.definition import Definition
 from agent.crdt.cell import Key, Value
 from agent.crdt.discount import overlap
 from agent.crdt.hyperloglog import estimate
+from tests.oracles.scores import mean_of, standing_of
+from tests.oracles.windows import Period, occurrence_at, period_at
 
 HOUR_MS, DAY_MS = 3_600_000, 86_400_000
 BUCKET_MS = 900_000
@@ -86,7 +87,7 @@ def mean(definition: Definition, added: Score | None) -> Score | None:
     entries = added.score % 2**24
     if entries < max(1, definition.min_entries or 0):
         return None
-    return Score((added.score - entries) // 2**24 * 1000 // entries, added.reached_ms)
+    return Score(mean_of(added.score // 2**24, entries), added.reached_ms)
 
 
 def _of_register(definition: Definition, slots: Mapping[bytes, Value]) -> Score | None:
@@ -96,8 +97,7 @@ def _of_register(definition: Definition, slots: Mapping[bytes, Value]) -> Score 
     base = Score(adjusted.score, adjusted.reached_ms)
     if entry is None or definition.rule == "latest":
         return entry or base
-    sign = -1 if definition.low else 1
-    return max(entry, base, key=lambda each: (sign * each.score, -each.reached_ms))
+    return Score(*standing_of("best", (entry, base), definition.order))
 
 
 def top_entry(definition: Definition, slots: Mapping[bytes, Value]) -> Score | None:
@@ -140,16 +140,9 @@ def _of_results(definition: Definition, slots: Mapping[bytes, Value]) -> Score |
     ]
     if not standing:
         return None
-    if definition.best_of:
-        standing.sort(key=lambda each: (each[0] if definition.low else -each[0], each[1]))
-        del standing[definition.best_of :]
-    if definition.rule in ADDED:
-        times = [at_ms for number, at_ms in standing if number > 0]
-        times = times or [at_ms for _, at_ms in standing]
-        total = Score(sum(number for number, _ in standing), max(times))
-        return mean(definition, total) if definition.rule == "mean" else total
-    best = (min if definition.low else max)(number for number, _ in standing)
-    return Score(best, min(at_ms for number, at_ms in standing if number == best))
+    rule = "sum" if definition.rule in ADDED else definition.rule
+    total = Score(*standing_of(rule, standing, definition.order, definition.best_of))
+    return mean(definition, total) if definition.rule == "mean" else total
 
 
 def total(slots: Mapping[bytes, Value]) -> int:
@@ -287,7 +280,6 @@ class Frame(NamedTuple):
 
 SEASON, SEASON_START_MS = "season:once", 1_799_971_200_000  # 2027-01-15; it does not repeat
 _FOREVER = 2**62
-_SPAN_MS = {"hour": HOUR_MS, "day": DAY_MS}
 _KEEP = {"hour": "2d", "day": "8d"}
 _UNITS = {"s": 1_000, "m": 60_000, "h": HOUR_MS, "d": DAY_MS}
 
@@ -304,31 +296,23 @@ def frames(definition: Definition, at_ms: int) -> list[Frame]:
         if spec.name == "all":
             windows.append(Frame("all", -_FOREVER, _FOREVER, _FOREVER))
             continue
-        if spec.name == SEASON:  # with a `grace` and a `keep`
-            end_ms = int(datetime.fromisoformat(str(spec.end)).timestamp()) * 1000
-            closes_ms = end_ms + duration_ms(str(spec.grace))
-            if SEASON_START_MS <= at_ms < end_ms:
-                ends_ms = closes_ms + duration_ms(str(spec.keep))
-                windows.append(Frame(SEASON, SEASON_START_MS, closes_ms, ends_ms))
-            continue
-        if spec.every:  # in UTC, with a `duration` and a `keep`, and not in whole days
-            first_ms = int(datetime.fromisoformat(str(spec.start)).timestamp()) * 1000
-            span_ms, length = duration_ms(str(spec.duration)), 16
-            start_ms = at_ms - (at_ms - first_ms) % duration_ms(spec.every)
-            if spec.end:
-                end_ms = int(datetime.fromisoformat(spec.end).timestamp()) * 1000
-                span_ms = min(span_ms, end_ms - start_ms)
-            if at_ms < first_ms or at_ms >= start_ms + span_ms:
-                continue
+        if spec.name == SEASON:  # with an `end` and a `keep`
+            period: Period | None = Period(SEASON, SEASON_START_MS, _ms_of(spec.end))
+        elif spec.every:  # with a `duration` and a `keep`
+            season = Period(spec.name, _ms_of(spec.start), _ms_of(spec.end))
+            lengths_ms = duration_ms(spec.every), duration_ms(str(spec.duration))
+            period = occurrence_at(season, *lengths_ms, at_ms)
         else:
-            span_ms, length = _SPAN_MS[spec.name], 13 if spec.name == "hour" else 10
-            start_ms = at_ms - at_ms % span_ms
-        text = datetime.fromtimestamp(start_ms / 1000, UTC).isoformat()
-        name = f"{spec.name}:{text[:length]}"
-        closes_ms = start_ms + span_ms + duration_ms(spec.grace or "10m")
-        ends_ms = closes_ms + duration_ms(spec.keep or _KEEP[spec.name])
-        windows.append(Frame(name, start_ms, closes_ms, ends_ms))
+            period = period_at(spec.name, at_ms)
+        if period and period.start_ms <= at_ms < period.end_ms:
+            closes_ms = period.end_ms + duration_ms(spec.grace or "10m")
+            ends_ms = closes_ms + duration_ms(spec.keep or _KEEP[spec.name])
+            windows.append(Frame(period.id, period.start_ms, closes_ms, ends_ms))
     return windows
+
+
+def _ms_of(time: str | None) -> int:
+    return int(datetime.fromisoformat(time).timestamp()) * 1000 if time else _FOREVER
 
 
 def times_of(definition: Definition, window: str) -> tuple[int, int]:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cluster.demo.expected import BoardSpec
 from cluster.demo.windows import ALL
+from cluster.local_ring.board_spec import BoardSpec
 from tests.chaos.finals_judge import Contest, Played, Served, unsettled_final, wrong_finals
 from tests.chaos.ledger import Loss, Outcome
 

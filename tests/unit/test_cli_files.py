@@ -14,8 +14,9 @@ from cluster.commands.common.api import _clean_token
 from cluster.commands.common.terminal import CommandError
 from cluster.commands.finals.export import ExportError, read_partial, verify
 from cluster.commands.ring.secret_rotation import rotate
-from cluster.demo.expected import BoardSpec, Entry
+from cluster.demo.expected import Entry
 from cluster.demo.workload import InputError, OwnInput
+from cluster.local_ring.board_spec import BoardSpec
 from tests.compatibility.agent_process import RELEASES
 from tests.unit.documents import fences, page
 

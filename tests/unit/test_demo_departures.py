@@ -8,6 +8,7 @@ import pytest
 
 from cluster.demo.departures import AIRPORTS, DEPARTURES_ROWS, KEYED_EVERY, Departures
 from cluster.demo.expected import Entry, Expectation
+from cluster.demo.windows import ALL
 from cluster.demo.workload import Retry, Row
 
 AT_MS = 1_357_035_300_000
@@ -21,11 +22,11 @@ def test_a_part_of_the_year_goes_to_its_end() -> None:
     for row in rows:
         for entry in row.entries:
             expectation.count(entry)
-    ids = [window.id for window in expectation.windows("departures")]
+    ids = [window.id for window in expectation.tallies["departures"]]
     assert len([id for its in ids if its.startswith("month:")]) == 13  # the last evening is in 2014
     assert len([id for its in ids if its.startswith("day:")]) > 360
-    places = expectation.places("departures")
-    assert sum(place.score for place in places) == len(rows)
+    totals = expectation.tallies["departures"][ALL].rows()
+    assert sum(score for _, score, _ in totals) == len(rows)
 
 
 @pytest.mark.slow

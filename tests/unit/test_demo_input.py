@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.demo.expected import BoardSpec, Entry
+from cluster.demo.expected import Entry
 from cluster.demo.workload import InputError, OwnInput
+from cluster.local_ring.board_spec import BoardSpec
 
 
 def test_own_csv(tmp_path: Path) -> None:

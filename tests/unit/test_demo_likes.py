@@ -8,8 +8,8 @@ import pytest
 
 from agent.crdt import flag
 from agent.crdt.cell import Value
-from cluster.demo.check_actors import Estimates
 from cluster.demo.likes import Tap, plan_taps
+from cluster.demo.verdict import Estimates
 
 REGIONS = ("a", "b", "c")
 

@@ -3,9 +3,9 @@
 from collections import Counter
 
 from cluster.commands.testing_and_repair.demo_report import document, summary
-from cluster.demo.check import Verdict
 from cluster.demo.latency import Latencies
 from cluster.demo.run import Result
+from cluster.demo.verdict import Verdict
 
 
 def passed():
@@ -23,7 +23,7 @@ def test_slow_probes_are_not_called_lost():
 
 def test_a_timeout_fails_the_run_without_being_a_difference():
     result = passed()
-    result.verdict.add(Verdict(timeouts=["eu miles month:2013-01: not certified"]))
+    result.verdict.timeouts.append("eu miles month:2013-01: not certified")
     assert summary(result)[-1].startswith("FAILED by a timeout; no wrong value")
     report = document(result)
     assert (report["ok"], report["check"]["equal"]) == (False, False)

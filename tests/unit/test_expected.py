@@ -1,4 +1,4 @@
-"""The plain-Python oracle gives the answers that the contract's examples give."""
+"""The expected scores, ranks and windows agree with the manual's examples."""
 
 from __future__ import annotations
 
@@ -6,11 +6,16 @@ from datetime import datetime
 
 import pytest
 
-from cluster.demo.expected import BoardSpec, Entry, Expectation, Place, ranked
-from cluster.demo.windows import WindowSpec, windows_at
+from cluster.demo.expected import Entry, Expectation, Place, Ranking
+from cluster.demo.windows import ALL, windows_at
+from cluster.local_ring.board_spec import BoardSpec, WindowSpec
 
 MINUTE = 60_000
 T0 = 1_360_000_020_000  # a whole minute
+
+
+def places(expectation, window=ALL):
+    return Ranking(expectation.boards["b"], window).places(expectation.tallies["b"][window].rows())
 
 
 def board(*entries: tuple[str, int, int], **spec: object) -> list[tuple[int, str, int]]:
@@ -18,7 +23,7 @@ def board(*entries: tuple[str, int, int], **spec: object) -> list[tuple[int, str
     expectation = Expectation({"b": one})
     for member, number, at_ms in entries:
         expectation.count(Entry("b", member, number, at_ms))
-    return [(p.rank, p.member, p.score) for p in expectation.places("b")]
+    return [(p.rank, p.member, p.score) for p in places(expectation)]
 
 
 def test_sums_add_up_and_rank_high() -> None:
@@ -60,7 +65,7 @@ def test_best_keeps_the_best_and_the_time_it_was_first_reached() -> None:
     expectation = Expectation({"b": spec})
     for number, at_ms in ((30, T0), (20, T0 + 5), (20, T0 + 3), (25, T0 + 1)):
         expectation.count(Entry("b", "m", number, at_ms))
-    assert expectation.places("b") == [Place(1, "m", 20, spec.tick_of(T0 + 3))]
+    assert places(expectation) == [Place(1, "m", 20, Ranking(spec).tick_of(T0 + 3))]
 
 
 def test_latest_goes_by_time_then_by_score() -> None:
@@ -79,7 +84,7 @@ def test_latest_goes_by_time_then_by_score() -> None:
     ],
 )
 def test_the_budget_for_ties(spec: BoardSpec, bits: int, tick_ms: int) -> None:
-    assert (spec.tie_bits, spec.tick_ms()) == (bits, tick_ms)
+    assert (Ranking(spec).tie_bits, Ranking(spec).tick_ms) == (bits, tick_ms)
 
 
 @pytest.mark.parametrize("order", ["high", "low"])
@@ -88,30 +93,36 @@ def test_the_budget_for_ties(spec: BoardSpec, bits: int, tick_ms: int) -> None:
 def test_a_composite_is_decoded_by_the_documented_formula(
     order: str, ties: str, score: int
 ) -> None:
-    spec = BoardSpec("b", "sum", order=order, ties=ties)
-    tick = spec.tick_of(T0)
+    ranking = Ranking(BoardSpec("b", "sum", order=order, ties=ties))
+    tick = ranking.tick_of(T0)
     plain = (order == "high") == (ties == "last")
-    tie = tick if plain else 2**spec.tie_bits - 1 - tick
-    assert spec.decode(score * 2**spec.tie_bits + tie) == (score, tick)
+    tie = tick if plain else 2**ranking.tie_bits - 1 - tick
+    assert ranking.decode([(b"m", score * 2**ranking.tie_bits + tie)]) == [(1, "m", score, tick)]
 
 
 def test_ranks_equal_the_order_of_composites() -> None:
-    spec = BoardSpec("b", "sum", ties="first")
+    ranking = Ranking(BoardSpec("b", "sum", ties="first"))
     rows = [(f"m{i}", i % 3 - 1, T0 + (i * 7 % 5) * MINUTE) for i in range(40)]
-    last = 2**spec.tie_bits - 1
+    last = 2**ranking.tie_bits - 1
 
     def composite(row: tuple[str, int, int]) -> tuple[int, bytes]:
-        return row[1] * 2**spec.tie_bits + last - spec.tick_of(row[2]), row[0].encode()
+        return row[1] * 2**ranking.tie_bits + last - ranking.tick_of(row[2]), row[0].encode()
 
     by_redis = [row[0] for row in sorted(rows, key=composite, reverse=True)]
-    assert [place.member for place in ranked(spec, rows)] == by_redis
+    assert [place.member for place in ranking.places(rows)] == by_redis
 
 
-def test_counters_add_up() -> None:
-    expectation = Expectation({})
-    expectation.count_counter("x", 2)
-    expectation.count_counter("x", 3)
-    assert expectation.counters == {"x": 5}
+def test_shared_ranks_are_counted_from_redis_scores() -> None:
+    rows = [(b"a", 5.0), (b"c", 3.0), (b"b", 3.0), (b"d", -1.0)]
+    decoded = Ranking(BoardSpec("b", "sum", ties="shared")).decode(rows)
+    assert [place.rank for place in decoded] == [1, 2, 2, 4]
+
+
+def test_latest_named_group_wins() -> None:
+    expectation = Expectation({"b": BoardSpec("b", "sum", groupings=("team",))})
+    for member, at_ms, team in (("a", 5, "blue"), ("a", 4, "red"), ("a", 6, None), ("b", 1, None)):
+        expectation.count(Entry("b", member, 1, at_ms, groups=team and {"team": team}))
+    assert expectation.tallies["b"][ALL].group_rows("team") == {"blue": [("a", 3, 6)]}
 
 
 BERLIN = tuple(WindowSpec(name, "Europe/Berlin", 1, 2) for name in ("day", "week", "month"))
@@ -146,8 +157,8 @@ def test_an_entry_counts_in_each_window_of_its_time() -> None:
     expectation = Expectation({"b": BoardSpec("b", "sum", windows=BERLIN)})
     for day, number in (("01", 3), ("02", 4), ("02", 1)):
         expectation.count(Entry("b", "m", number, at(f"2013-01-{day}T12:00:00Z")))
-    windows = {window.id: window for window in expectation.windows("b")}
-    scores = {name: expectation.places("b", its)[0].score for name, its in windows.items()}
+    windows = {window.id: window for window in expectation.tallies["b"]}
+    scores = {name: places(expectation, its)[0].score for name, its in windows.items()}
     assert scores == {
         "day:2013-01-01": 3,
         "day:2013-01-02": 5,
@@ -155,20 +166,19 @@ def test_an_entry_counts_in_each_window_of_its_time() -> None:
         "month:2013-01": 8,
     }
     # In ticks of a second since the day began there, an hour before it does in UTC.
-    assert expectation.places("b", windows["day:2013-01-01"])[0].tick == 13 * 3600
+    assert places(expectation, windows["day:2013-01-01"])[0].tick == 13 * 3600
 
 
 def test_a_key_counts_once_for_a_member_of_a_board() -> None:
     expectation = Expectation({"b": BoardSpec("b", "sum", ties="member")})
     for member, key in (("a", "k"), ("a", "k"), ("b", "k"), ("a", "l"), ("a", None), ("a", None)):
         expectation.count(Entry("b", member, 1, T0, key=key))
-    assert [(p.member, p.score) for p in expectation.places("b")] == [("a", 4), ("b", 1)]
-    assert (expectation.entries, expectation.retries, len(expectation.keys)) == (5, 1, 3)
+    assert [(p.member, p.score) for p in places(expectation)] == [("a", 4), ("b", 1)]
 
 
 def test_actors_count_once_and_can_be_taken_back() -> None:
     expectation = Expectation({"b": BoardSpec("b", "distinct", ties="member")})
     for actor, present in (("x", True), ("x", True), ("y", True), ("y", False), ("z", False)):
         expectation.count(Entry("b", "m", 0, T0, actor=actor, present=present))
-    assert expectation.places("b") == [Place(1, "m", 1, None)]
-    assert expectation.actors("b") == {"m": {"x"}}
+    assert places(expectation) == [Place(1, "m", 1, None)]
+    assert expectation.tallies["b"][ALL].actors == {"m": {"x"}}

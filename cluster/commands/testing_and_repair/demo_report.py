@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from cluster.commands.common.terminal import plural, safe
-from cluster.demo.check_actors import SIGMA, SIGMAS
 from cluster.demo.latency import VISIBLE_S, Latencies
 from cluster.demo.run import CONVERGE_S, Result
+from cluster.demo.verdict import ESTIMATE_ERROR_MAX
 
 TIMEOUT_HINT = "Repeat on an idle machine; --folder DIR keeps the agents' logs."
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -53,9 +53,9 @@ def document(result: Result) -> dict[str, Any]:
         },
         "board_times": [_time(ms) for ms in result.times] if result.times else None,
         "likes": asdict(result.taps) if result.taps else None,
-        "finals": [asdict(final) for final in result.finals],
-        "groups": [asdict(group) for group in result.groups],
-        "uniques": {**asdict(result.estimates), "allowed": SIGMAS * SIGMA},
+        "finals": [final._asdict() for final in result.verdict.finals],
+        "groups": [group._asdict() for group in result.verdict.groups],
+        "uniques": {**asdict(result.verdict.estimates), "allowed": ESTIMATE_ERROR_MAX},
         "check": {
             "equal": result.verdict.equal,
             "seconds": round(result.check_s, 3),
@@ -120,10 +120,11 @@ def _measurements(result: Result) -> Iterator[str]:
 
 def _checks(result: Result) -> Iterator[str]:
     verdict = result.verdict
-    if result.finals:
-        yield f"All regions certified the same standings for {plural(len(result.finals), 'month')}."
-    if result.estimates.counted:
-        yield f"Estimates of unique counts were within {result.estimates.worst:.1%}."
+    if verdict.finals:
+        months = plural(len(verdict.finals), "month")
+        yield f"All regions certified the same standings for {months}."
+    if verdict.estimates.counted:
+        yield f"Estimates of unique counts were within {verdict.estimates.worst:.1%}."
     differences = plural(verdict.differences, "difference")
     yield f"Compared {verdict.compared:,} values in the API and Redis with a model: {differences}."
     yield from (f"  {safe(line)}" for line in verdict.shown)

@@ -20,8 +20,8 @@ from agent.ranks.views import View
 from agent.region.overload import SAMPLES, Overload, Reads
 from agent.service.admin.rank_alarms import rank_alarms
 from agent.store.committer import Committer
-from cluster.demo.expected import BoardSpec
 from cluster.local_ring.agent import free_port
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import alarms_at, following_advice

@@ -18,8 +18,8 @@ from aiohttp.test_utils import TestServer
 from redis import Redis
 from tallyring import AsyncClient, Entry, TooStale, Unreachable
 
-from cluster.demo.expected import BoardSpec
 from cluster.local_ring.agent import LocalAgent
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.proxy import Direction, Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.waiting import eventually

@@ -6,21 +6,21 @@ import asyncio
 import json
 from pathlib import Path
 
+import aiohttp
 from click.testing import CliRunner
 
 from cluster.cli import main
 from cluster.commands.testing_and_repair.demo_report import summary
-from cluster.demo import check_finals as finals
+from cluster.demo import check
 from cluster.demo import run as demo
-from cluster.demo.check import GONE
-from cluster.demo.check_actors import LIKES, UNIQUES
-from cluster.demo.check_groups import GROUPS
+from cluster.demo.check import GONE, GROUPS, LIKES, UNIQUES
 from cluster.demo.departures import Departures
-from cluster.demo.expected import Expectation
-from cluster.demo.replay import Progress
+from cluster.demo.expected import Entry, Expectation
+from cluster.demo.replay import Clocks, Progress
 from cluster.demo.run import Options, Result
-from cluster.demo.windows import DAY_MS
+from cluster.local_ring.board_spec import DAY_MS
 from cluster.local_ring.ring import LocalRing
+from tests.integration.fixtures.local_ring_rig import all_equal, send
 
 
 async def _watch(_progress: Progress, _ring: LocalRing) -> None:
@@ -42,8 +42,8 @@ async def test_three_regions_count_lose_a_link_and_end_equal(tmp_path: Path) -> 
     assert (result.rows, result.cut.region) == (450, "ewr")
     _check_keys_likes_and_windows(result)
     aircraft = {row.entries[-1].actor for row in departures.rows()} - {None}
-    assert sum(group.members for group in result.groups) == len(aircraft)
-    assert result.verdict.parts[GROUPS].things == len(result.groups) > 10
+    assert sum(group.members for group in result.verdict.groups) == len(aircraft)
+    assert result.verdict.parts[GROUPS].things == len(result.verdict.groups) > 10
     assert result.verdict.parts[GROUPS].compared > 3 * 2 * len(aircraft)
     assert told[-1][0] == told[-1][1]
     assert result.cut.refused_bytes > 0
@@ -60,16 +60,19 @@ async def test_three_regions_count_lose_a_link_and_end_equal(tmp_path: Path) -> 
 
 
 async def test_a_month_that_is_not_certified_in_time_is_a_timeout(monkeypatch):
-    monkeypatch.setattr(finals, "CERTIFIED_S", 0.2)
+    monkeypatch.setattr(check, "CERTIFIED_S", 0.2)
     departures = Departures(every=300, rows_max=8)
-    expectation = Expectation(departures.boards)
-    for entry in next(iter(departures.rows())).entries:
-        expectation.count(entry)
-    async with LocalRing(("eu",), settings=demo.MANUAL) as ring:  # its clock never advances
-        await ring.define(list(departures.boards.values()))
-        now_ms = departures.pace.starts_ms + 100 * DAY_MS
-        verdict, certified = await finals.check_finals([ring["eu"]], expectation, now_ms)
-    assert (verdict.differences, certified) == (0, [])
+    expectation = Expectation({"fastest": departures.boards["fastest"]})
+    at_ms = departures.pace.starts_ms
+    expectation.count(Entry("fastest", "EWR-IAH", 227, at_ms))
+    async with LocalRing(("eu",), settings=demo.MANUAL) as ring, aiohttp.ClientSession() as session:
+        await Clocks(session, {"eu": ring["eu"].url}).move_all(at_ms)  # and never again
+        await ring.define(expectation.boards.values())
+        entry = {"member": "EWR-IAH", "score": 227, "at": at_ms}
+        await send(session, ring["eu"], "POST", "/v1/boards/fastest/entries", entry)
+        await all_equal(ring, expectation)
+        verdict = await check.check_everything([ring["eu"]], expectation, at_ms + 100 * DAY_MS)
+    assert (verdict.differences, verdict.finals) == (0, [])
     assert "month:2013-01: not certified" in verdict.timeouts[0]
 
 
@@ -81,7 +84,7 @@ def _check_keys_likes_and_windows(result: Result) -> None:
     assert keyed.taken_back > 0
     assert result.taps is not None
     assert result.taps.across > 100
-    assert result.estimates.counted > 10
+    assert result.verdict.estimates.counted > 10
     assert result.times is not None
     assert (result.times[1] - result.times[0]) > 120 * DAY_MS
     for name, least in (("days", 100), ("weeks", 15), (GONE, 20), (LIKES, 100), (UNIQUES, 10)):

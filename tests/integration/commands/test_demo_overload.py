@@ -73,7 +73,7 @@ async def test_demo_passes_although_requests_of_every_kind_fail(overloaded_url, 
     result = await demo.run(options, lambda _line: None, watch)
 
     assert {kind[0] for kind in failed if type(kind) is tuple} == {"GET", "POST", "PUT", "DELETE"}
-    assert result.finals
+    assert result.verdict.finals
     *lines, outcome = summary(result)
     assert outcome == "PASSED", lines
     causes = result.loaded.failed + result.calm.failed

@@ -10,7 +10,7 @@ import pytest
 from agent.projection import oom_kills
 from agent.ranks import saved_files
 from agent.service.admin.alarms import region_alarms
-from cluster.demo.expected import BoardSpec
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import Alarms, alarms_at, following_advice
 from tests.integration.fixtures.api_rig import is_ready, page, running_api

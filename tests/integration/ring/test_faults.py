@@ -14,7 +14,8 @@ import pytest
 
 from agent.crdt.space import RING_SPACE
 from agent.store.lock import DATABASE
-from cluster.demo.expected import BoardSpec, Entry, Expectation
+from cluster.demo.expected import Entry, Expectation
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.ring import LocalRing, RingError
 from tests.alarms import alarms_at, following_advice
 from tests.chaos import disks

@@ -8,7 +8,8 @@ import random
 import aiohttp
 
 from cluster.demo.check import check_everything
-from cluster.demo.expected import BoardSpec, Entry, Expectation
+from cluster.demo.expected import Entry, Expectation
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import add, define, ring_of, scores, send
 from tests.waiting import eventually
@@ -71,7 +72,7 @@ async def test_a_late_joiner_gets_everything(session: aiohttp.ClientSession) -> 
         for i in range(3_000):
             expectation.count(Entry("b", f"m{i}", i, 0))
         expectation.count(Entry("b", "m7", 1, 0))
-        expectation.count_counter("c", 5)
+        expectation.counters["c"] = 5
         await ring.add("late")
 
         async def equal() -> bool:

@@ -18,7 +18,7 @@ from agent.store.disk import Disk
 from agent.store.identity import Identity
 from agent.store.lock import DATABASE
 from agent.store.sqlite import SqliteStore
-from cluster.demo.expected import BoardSpec
+from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import add, answer, define, remount, show, small_disk
 from tests.waiting import eventually

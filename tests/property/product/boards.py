@@ -17,8 +17,8 @@ from tests.property.product.windows import (
 SEASON_START, SEASON_END = -2 * DAY, 5 * DAY
 DIVISION_SIZE = 3
 TIERS = ("bronze", "silver", "gold")
-BANDS = {"winner": 1, "podium": 3}  # the last rank of each band
-GROUP_BANDS = {"leader": 1}
+BANDS = [{"name": "winner", "top": 1}, {"name": "podium", "top": 3}]
+GROUP_BANDS = [{"name": "leader", "top": 1}]
 ADJUSTABLE_RULES = ("sum", "best", "latest")
 
 
@@ -102,10 +102,10 @@ class Definition:
             "order": self.order,
             "ties": self.ties,
             "windows": [self._window(name, season_end) for name in self.windows],
-            "bands": _bands(BANDS),
+            "bands": BANDS,
         }
         if self.groupings:
-            document["groups"] = [self._grouping(name) for name in self.groupings]
+            document["groups"] = [self.grouping(name) for name in self.groupings]
         if self.score_format == "decimals":
             document["decimals"] = 2
         if self.score_format == "columns":
@@ -132,8 +132,8 @@ class Definition:
             window["keep_yesterday"] = True
         return window
 
-    def _grouping(self, name):
-        grouping = {"name": name, "bands": _bands(GROUP_BANDS)}
+    def grouping(self, name):
+        grouping = {"name": name, "bands": GROUP_BANDS}
         if name != "clan":
             grouping["size"] = DIVISION_SIZE
         if name == "league":
@@ -146,10 +146,6 @@ class Definition:
 
 
 COUNTERS = Definition("counters", "sum")
-
-
-def _bands(last_ranks):
-    return [{"name": name, "top": top} for name, top in last_ranks.items()]
 
 
 def draw_boards(random, *, has_only_days):

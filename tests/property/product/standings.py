@@ -6,35 +6,19 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from tests.property.product.boards import BANDS, DIVISION_SIZE, GROUP_BANDS, TIERS
-
-
-class Row(NamedTuple):
-    rank: int
-    member: str
-    score: int
+from tests.oracles.leagues import Seated, expected_moves
+from tests.oracles.rewards import expected_band
+from tests.oracles.scores import Ranked, rows_of
+from tests.property.product.boards import BANDS, GROUP_BANDS, TIERS
 
 
 def ranked(definition, scores):
     """The rows for a mapping from members to scores."""
-    order = sorted(scores, key=lambda m: (scores[m], m), reverse=definition.order == "high")
-    rows = []
-    for position, member in enumerate(order, 1):
-        is_tied = definition.ties == "shared" and rows and rows[-1].score == scores[member]
-        rows.append(Row(rows[-1].rank if is_tied else position, member, scores[member]))
-    return rows
+    return rows_of(scores, definition.order, definition.ties)
 
 
 def band_of(rank, bands=BANDS):
-    return next((name for name, last_rank in bands.items() if rank <= last_rank), None)
-
-
-def move_of(row, rows, tier, vacant_seats):
-    """Where a row of a division goes. A full division promotes one member and relegates one."""
-    if row.rank == 1 and tier != TIERS[-1]:
-        return "up"
-    is_last = row.rank == len(rows) + vacant_seats == DIVISION_SIZE
-    return "down" if is_last and tier != TIERS[0] else None
+    return expected_band(bands, rank, total=rank)  # only `top` bands, which need no total
 
 
 @dataclass(eq=False)
@@ -80,7 +64,7 @@ class Final:
 
     definition: object
     version: int
-    rows: list[Row]
+    rows: list[Ranked]
     groups: dict[str, dict[str, str | Seat]]
     is_held: bool
     vacant_seats: dict[str, int] = field(default_factory=dict)
@@ -99,14 +83,17 @@ class Final:
         places = {}
         for group, members in scores.items():
             rows = ranked(self.definition, members)
-            for row in rows:
-                move = None
-                if grouping == "league":
-                    tier = group.partition("/")[0]
-                    move = move_of(row, rows, tier, self.vacant_seats.get(group, 0))
-                band = band_of(row.rank, GROUP_BANDS)
-                places[row.member] = Place(group, row.rank, len(rows), band, move)
+            moves = self._moves(group, rows) if grouping == "league" else {}
+            for rank, member, _ in rows:
+                band = band_of(rank, GROUP_BANDS)
+                places[member] = Place(group, rank, len(rows), band, moves.get(member))
         return places
+
+    def _moves(self, division, rows):
+        vacant_seats, definition = self.vacant_seats.get(division, 0), self.definition
+        seated = [Seated(row.member, division, row.score, vacant_seats) for row in rows]
+        league = definition.grouping("league")
+        return expected_moves(league, seated, shared=definition.ties == "shared")
 
     def next_tier(self, member):
         """The tier that this result gives a member; None if it had no seat."""

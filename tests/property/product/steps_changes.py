@@ -10,6 +10,7 @@ from math import inf
 
 import pytest
 
+from tests.oracles.scores import score_of
 from tests.property.product.board_model import ASSIGNED, Board, TierChange
 from tests.property.product.comparison import MismatchError, ResponseError, expect
 from tests.property.product.model import REGIONS, require
@@ -529,8 +530,7 @@ class Copy(Step):
         definition, values = board.definition, [each.value() for each in scores]
         if definition.rule == "latest":
             return self._newest(board, scores).value()
-        best = min if definition.order == "low" else max
-        return sum(values) if definition.rule == "sum" else best(values)
+        return score_of(definition.rule, values, definition.order)
 
     def _newest(self, board, scores):
         return max(scores, key=lambda it: (it.winner().at, it.member not in self._users(board)))

@@ -6,6 +6,8 @@ from datetime import UTC, datetime, timedelta
 from math import inf
 from typing import NamedTuple
 
+from tests.oracles.windows import period_at
+
 START = datetime(2040, 3, 7, tzinfo=UTC)  # a Wednesday, so that a week ends during a run
 MINUTE, HOUR, DAY = 60, 3_600, 86_400
 GRACE = 10 * MINUTE
@@ -39,14 +41,19 @@ def timestamp(time):
     return moment(time).isoformat()
 
 
+def window_at(name, time):
+    """The `day` or `week` that contains a time."""
+    start = int(START.timestamp())
+    period = period_at(name, int((start + time) * 1000))
+    return Window(name, period.id, period.start_ms // 1000 - start, period.end_ms // 1000 - start)
+
+
 def day_at(time):
-    start = time - time % DAY
-    return Window("day", f"day:{moment(time):%Y-%m-%d}", start, start + DAY)
+    return window_at("day", time)
 
 
 def week_at(time):
-    start = day_at(time).start - moment(time).weekday() * DAY
-    return Window("week", f"week:{moment(time):%G-W%V}", start, start + 7 * DAY)
+    return window_at("week", time)
 
 
 def sliding_days(now):

@@ -22,10 +22,11 @@ from agent.boards.finals.rows import FinalRow
 from agent.crdt.cell import Row
 from agent.finals.steps import CopyStandings
 from agent.store.lists.marks import final_in
+from tests.oracles.scores import Ranked
 from tests.simulator import lists, plain
 from tests.simulator.events import HOUR_MS
 from tests.simulator.shard_events import DEADLINE_MS
-from tests.simulator.shards.oracle import Oracle, Place
+from tests.simulator.shards.oracle import Oracle
 from tests.simulator.shards.ring import Node, ShardedRing
 
 Version = tuple[int, bytes]
@@ -157,7 +158,7 @@ class Judge:
             for _, hash_ in window.served[region].versions
         }
         copy = window.copies[certificate.hash]
-        rows = [Place(row.rank, row.member or b"", row.score) for row in copy]
+        rows = [Ranked(row.rank, (row.member or b"").decode(), row.score) for row in copy]
         for problem in self._oracle.problems(space, rows, excluded):
             yield f"version {number} {problem}"
         mode = "by override" if number else "by deadline" if excluded else "unanimously"

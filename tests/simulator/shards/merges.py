@@ -12,6 +12,7 @@ from agent.entry import Entry
 from agent.replica.board_changes import Define
 from agent.replica.member_merges import MemberQuery, Pair, WriteMerge
 from agent.replica.merge_plans import Plan, Planner
+from tests.oracles.scores import score_of
 from tests.simulator import plain
 from tests.simulator.events import ShardStep
 from tests.simulator.faults import MakeDisk
@@ -62,7 +63,7 @@ class MergeWorld(KeeperWorld):
             entry = Entry(name, score=abs(number)) if rule == "best" else entry
             nodes = [self._node(region, name) for region in r.choices(REGIONS, k=2)]  # a retry
             if sum(self._submit(node, rule, entry) for node in nodes):
-                self._numbers[rule].append(number)
+                self._numbers[rule].append(abs(number) if rule == "best" else number)
             for region in r.sample(REGIONS, 2):
                 self._merge(region, rule, r.choice(PAIRS), is_interrupted=r.random() < 0.3)
 
@@ -93,9 +94,7 @@ class MergeWorld(KeeperWorld):
         yield from super()._unfinished()
         for region, rule, name in product(REGIONS, self._numbers, [*TARGETS, USER]):
             node, numbers = self._node(region, name), self._numbers[rule]
-            mean = 1000 * sum(numbers) // len(numbers)
-            scores = {"sum": sum(numbers), "best": max(map(abs, numbers)), "mean": mean}
-            expected = scores[rule] if name == USER else None
+            expected = score_of(rule, numbers) if name == USER else None
             board = node.disk.state().catalog.board(rule)
             slots = plain.slots_of(node.disk.values(), board.space, name.encode())
             standing = board.scoring.standing_of(slots.items())

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from agent.boards.definition import Definition
+from tests.oracles.scores import Ranked, rows_of, score_of
 
 
 class Result(NamedTuple):
@@ -15,14 +16,6 @@ class Result(NamedTuple):
     agent: str
     member: bytes
     number: int
-
-
-class Place(NamedTuple):
-    """A row of final standings."""
-
-    rank: int
-    member: bytes
-    score: int
 
 
 class Oracle:
@@ -55,17 +48,15 @@ class Oracle:
         return possible
 
     def _counted(self, score: int | None, number: int) -> int:
-        if score is None:
-            return number
-        if self._definition.rule == "sum":
-            return score + number
-        return min(score, number) if self._definition.order == "low" else max(score, number)
+        numbers = [number] if score is None else [score, number]
+        return score_of(self._definition.rule, numbers, self._definition.order)
 
     def problems(
-        self, space: bytes, rows: Sequence[Place], excluded: Collection[str]
+        self, space: bytes, rows: Sequence[Ranked], excluded: Collection[str]
     ) -> Iterator[str]:
         """How a list differs from the standings. Without exclusions, each score is exact."""
-        possible, listed = self.scores(space, excluded), {row.member: row.score for row in rows}
+        possible = self.scores(space, excluded)
+        listed = {row.member.encode(): row.score for row in rows}
         for member in sorted(possible.keys() | listed.keys()):
             allowed = possible.get(member, {None})
             if member in self.hidden.get(space, ()):
@@ -75,14 +66,6 @@ class Oracle:
             if listed.get(member) not in allowed:
                 options = " or ".join(sorted(map(str, allowed)))
                 yield f"gives {member.decode()} the score {listed.get(member)}, not {options}"
-        if [*rows] != (ranked := self._ranked(listed)):
+        scores, definition = {row.member: row.score for row in rows}, self._definition
+        if [*rows] != (ranked := rows_of(scores, definition.order, str(definition.ties))):
             yield f"is ranked {rows}, not {ranked}"
-
-    def _ranked(self, scores: dict[bytes, int]) -> list[Place]:
-        pairs = [(score, member) for member, score in scores.items()]
-        pairs.sort(reverse=self._definition.order != "low")
-        in_order, is_shared = [score for score, _ in pairs], self._definition.ties == "shared"
-        return [
-            Place(1 + (in_order.index(score) if is_shared else number), member, score)
-            for number, (score, member) in enumerate(pairs)
-        ]

@@ -13,6 +13,7 @@ from agent.replica.operation import Imported
 from agent.service.past_imports import PastRows
 from agent.service.past_undo import UndoRows
 from agent.store.lists.marks import final_in
+from tests.oracles.scores import score_of
 from tests.simulator import plain
 from tests.simulator.events import HOUR_MS, START_MS, ShardStep
 from tests.simulator.faults import MakeDisk
@@ -175,8 +176,7 @@ class PastWorld(ShardedWorld):
             numbers = [row.number for row in self._counted[space] if row.member == name]
             expected = None
             if numbers and name.encode() not in self._oracle.erased:
-                best = min(numbers) if definition.order == "low" else max(numbers)
-                expected = sum(numbers) if self._is_sum else best
+                expected = score_of(definition.rule, numbers, definition.order)
             standing = plain.score(definition, plain.slots_of(cells, space, name.encode()))
             if (score := standing and standing.score) != expected:
                 yield f"gives {name} the score {score}, not {expected}"

@@ -20,6 +20,7 @@ from agent.replica.leagues import SetTiers
 from agent.replica.member_merges import Pair
 from agent.store.lists.marks import final_in
 from tests.oracles.leagues import ExpectedLeague, Seated
+from tests.oracles.scores import score_of
 from tests.simulator import lists
 from tests.simulator.events import START_MS, ShardStep
 from tests.simulator.faults import MakeDisk
@@ -110,8 +111,7 @@ class SignInWorld(MergeWorld):
             spaces = board.place(board.resolve(HOURS[1].name, now_ms)).spaces(now_ms)
             cells = board.scoring.pooled(snapshot.slots_of(it, member.encode()) for it in spaces)
             standing = board.scoring.standing_of(cells)
-            total = sum(numbers) if SLIDING[name] == "sum" else max(numbers)
-            expected = total if member == USER else None
+            expected = score_of(SLIDING[name], numbers) if member == USER else None
             if (score := standing and standing.score) != expected:
                 yield f"{node}: {member} has {score} on {name}, not {expected}"
 
