@@ -6,10 +6,15 @@ from pathlib import Path
 import pytest
 
 from tests.property.product import features
-from tests.property.product.history import draw_history
+from tests.property.product.boards import COUNTERS, Definition
+from tests.property.product.history import History, draw_history
 from tests.property.product.ring import ROUTES
-from tests.property.product.run import check_seed
+from tests.property.product.run import check_seed, run
 from tests.property.product.step import STEPS
+from tests.property.product.steps_changes import Correct, ImportRow, Rewind, UndoRow
+from tests.property.product.steps_deployment import TakeBackup
+from tests.property.product.steps_scoring import Enter, Merge
+from tests.property.product.windows import ALL, DAY
 
 SEEDS = [*range(20), 21, 35]  # the last two add pairs of features that the others miss
 # The routes that change nothing, or only on behalf of another agent, although they are not GET.
@@ -24,6 +29,31 @@ OTHER_ROUTES = {
 async def test_ring_agrees_with_the_model(seed, tmp_path):
     if report := await check_seed(seed, tmp_path):
         pytest.fail(report, pytrace=False)
+
+
+@pytest.mark.parametrize("is_corrected", [False, True])
+async def test_guest_still_owes_an_undone_row_after_a_rewind(is_corrected, tmp_path):
+    """The user keeps the row of 81 until the merge is repeated, so the guest has 70 - 81."""
+    row = {"board": "b", "member": "guest-0", "value": 81, "at": -9 * DAY}
+    steps = {
+        3_660: ImportRow(**row),
+        3_720: Merge("guest-0", "dee"),
+        3_780: Enter("b", "guest-0", 70, at=3_780, key="k"),
+        3_840: TakeBackup(),
+        3_900: UndoRow(**row),
+        **({3_960: Correct("b", "guest-0", 11, window="all")} if is_corrected else {}),
+        4_020: TakeBackup(),
+        4_080: Rewind("b", start=3_840, end=4_020),
+    }
+    history = History(
+        [Definition("b", "sum", ("all", "day")), COUNTERS], 1, False, [*steps.items()]
+    )
+    model = history.new_model()
+    for now, step in history.steps:
+        model.advance(now)
+        step.apply(model)
+    assert model.board("b").rows(ALL) == [(1, "dee", 81), (2, "guest-0", -11)]
+    assert await run(history, tmp_path) is None
 
 
 def test_seeds_meet_every_possible_pair_of_features_and_take_every_step():

@@ -10,6 +10,8 @@ from copy import copy
 from dataclasses import dataclass, replace
 from math import inf
 
+from tests.oracles.scores import mean_of
+
 
 @dataclass(eq=False)
 class Result:
@@ -188,12 +190,13 @@ class Sum(Score):
         if moved:
             amount = -sum(each.value for each in moved)
             debt = Result("history", amount, moved[0].at, self.member, ranks=False, undoes=moved)
-            self.results.append(debt)
+            self.history.append(debt)  # like the undo itself, it outlasts a rewind
+            self._count(debt)
         return True
 
     def _count(self, result):
         """A corrected score includes the member's history."""
-        if result.kind != "history" or self.corrected_at is None:
+        if result.kind != "history" or result.undoes or self.corrected_at is None:
             self.results.append(result)
 
     def move_to(self, user, now):
@@ -228,7 +231,7 @@ class Sum(Score):
         self.results.append(debt)
 
     def _rewind(self, before, end, end_at):
-        for debt in [each for each in self.results if each.undoes]:
+        for debt in [each for each in self.history + self.results if each.undoes]:
             if not any(each in self.moved for each in debt.undoes):  # the merge is undone
                 for each in (debt, *debt.undoes):
                     each.is_undone = True
@@ -258,10 +261,9 @@ class Sum(Score):
 
 class Mean(Sum):
     def value(self):
-        """In thousandths, rounded down."""
         counted = self._counted()
         count = sum(1 if each.ranks else -1 for each in counted)
-        return 1_000 * sum(each.value for each in counted) // count if count > 0 else None
+        return mean_of(sum(each.value for each in counted), count) if count > 0 else None
 
 
 class Register(Score):
