@@ -20,7 +20,7 @@ from typing import NamedTuple
 from agent.ranks.keys import META_SUFFIX, POPULATED, TAGS, Keys, encoding_in, texts
 from agent.ranks.primary import Finder, Servers
 from agent.shards import name_of_shard
-from bench import workload
+from bench import process_faults, workload
 from bench.design_load import large_board, shares
 from bench.design_load.large_board import GROUPING, RANKS, WITH_COUNTRIES, set_key
 from bench.design_load.lone_shard import REGION, first_member, start_lone_shard
@@ -220,7 +220,7 @@ async def _start_reader(rig: Rig, layout: Layout, url: str, primaries: Sequence[
     }
     system = System("", (target,), (), processes, partial(workload.flushed, agent), [agent])
     system = await with_readers(rig, system, READER)
-    ring.pause(REGION)
+    process_faults.pause(ring, REGION)
     await _publish(layout, primaries)
     reader_port = system.targets[0].read_port  # the client also connects to the port for writes
     return replace(

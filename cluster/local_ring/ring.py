@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import resource
 import secrets
 import shutil
 import signal
@@ -217,28 +216,6 @@ class LocalRing:
         elif wait_for_workers:
             wait_for_flush(agent.data_dir, on_wait=lambda: None)
 
-    def pause(self, name: str) -> None:
-        """Suspend an agent with SIGSTOP; its connections stay open."""
-        self._signal_all(name, signal.SIGSTOP)
-
-    def resume(self, name: str) -> None:
-        """Resume a suspended agent with SIGCONT."""
-        self._signal_all(name, signal.SIGCONT)
-
-    def set_clock_right(self, name: str) -> None:
-        """Remove the clock offset (`agent.clock_shift_ms`) of a running agent."""
-        self._signal(name, signal.SIGUSR1)
-
-    def limit_files(self, name: str, size: int | None) -> None:
-        """Limit the size of an agent's files, like a full disk; None: no limit.
-
-        Linux only (`prlimit`). Writes past the limit fail until it is lifted.
-        """
-        for pid in self.pids(name):
-            with suppress(ProcessLookupError):
-                _, hard = resource.prlimit(pid, resource.RLIMIT_FSIZE)
-                resource.prlimit(pid, resource.RLIMIT_FSIZE, (hard if size is None else size, hard))
-
     def pids(self, name: str) -> list[int]:
         """The process IDs of a running agent and of those that it supervises (Linux only)."""
         agent = self.agents[name]
@@ -257,16 +234,6 @@ class LocalRing:
         agent = self.agents[name]
         agent.settings.setdefault(section, {})[field] = value
         agent.write_config()
-
-    def _signal_all(self, name: str, number: signal.Signals) -> None:
-        for pid in self.pids(name):
-            with suppress(ProcessLookupError):
-                os.kill(pid, number)
-
-    def _signal(self, name: str, number: signal.Signals) -> None:
-        process = self.agents[name].process
-        assert process is not None, f"{name} does not run"
-        process.send_signal(number)
 
     async def stop(self, name: str) -> int:
         """Stop an agent cleanly and return its exit code.

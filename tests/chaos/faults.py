@@ -7,11 +7,11 @@ return is a problem in the report, and the run continues without it.
 from __future__ import annotations
 
 import asyncio
-import dataclasses
+import resource
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
-from agent.config import AgentSection
+from bench import process_faults
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
 from tests.chaos import disks
@@ -31,15 +31,7 @@ DEFINED = BOARDS.keys() - {COUNTERS}
 
 def available() -> list[Fault]:
     """The faults that this operating system allows."""
-    import resource  # noqa: PLC0415 -- what it offers differs by system
-
-    known = {field.name for field in dataclasses.fields(AgentSection)}
-    missing = set()
-    if "clock_shift_ms" not in known:
-        missing.add(Fault.CLOCK)
-    if not hasattr(resource, "prlimit"):
-        missing.add(Fault.DISK)
-    return [fault for fault in Fault if fault not in missing]
+    return [fault for fault in Fault if fault is not Fault.DISK or hasattr(resource, "prlimit")]
 
 
 class Injector:
@@ -168,12 +160,12 @@ class Injector:
 
     async def _pause(self, step: Step) -> bool:
         pids = self._ring.pids(step.agent)
-        self._ring.pause(step.agent)
+        process_faults.pause(self._ring, step.agent)
         try:
             await asyncio.sleep(step.seconds)
             return bool(pids) and all(map(_is_stopped, pids))
         finally:
-            self._ring.resume(step.agent)
+            process_faults.resume(self._ring, step.agent)
 
     async def _stop(self, step: Step) -> bool:
         code = await self._ring.stop(step.agent)
@@ -297,13 +289,13 @@ class Injector:
     async def _fill_disk(self, step: Step) -> bool:
         agent, region = self._ring[step.agent], region_of(step.agent)
         before = self._ledger.not_ok.get(region, 0)
-        self._ring.limit_files(step.agent, FILE_BYTES)
+        process_faults.limit_files(self._ring, step.agent, FILE_BYTES)
         try:
             await asyncio.sleep(step.seconds)
             await _until(lambda: self._ledger.not_ok.get(region, 0) > before)
             return self._ledger.not_ok.get(region, 0) > before
         finally:
-            self._ring.limit_files(step.agent, None)
+            process_faults.limit_files(self._ring, step.agent, None)
             if agent.process is not None and agent.process.returncode is not None:
                 self.problems.append(f"after {step}: the agent exited\n{agent.end_of_log}")
                 agent.process = None

@@ -18,6 +18,7 @@ from aiohttp.test_utils import TestServer
 from redis import Redis
 from tallyring import AsyncClient, Entry, TooStale, Unreachable
 
+from bench import process_faults
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.proxy import Direction, Proxy
@@ -223,13 +224,13 @@ async def test_reads_leave_a_region_without_ranks(links: Links) -> None:
 async def test_a_read_asks_first_where_the_write_was_taken(links: Links) -> None:
     async with AsyncClient(links.urls) as game, AsyncClient(links.ring["us"].url) as us:
         await us.rank("b", "ann", after=await game.add("b", "ann", 5))
-        links.ring.limit_files("eu", 0)  # its disk refuses writes
+        process_faults.limit_files(links.ring, "eu", 0)  # its disk refuses writes
         won = await game.add("b", "ann", 30)
         assert won.region == links.urls[1]
         before = links.eu.traffic.forwarded_down
         assert (await game.rank("b", "ann", after=won)).includes_after
         assert links.eu.traffic.forwarded_down == before
-        links.ring.limit_files("eu", None)
+        process_faults.limit_files(links.ring, "eu", None)
 
 
 async def test_live_stream_returns_to_the_first_region_if_none_has_ranks(monkeypatch) -> None:
@@ -273,9 +274,9 @@ async def test_a_call_ends_in_time_where_no_answer_comes(monkeypatch) -> None:
     # Only timeout_s can end the call.
     monkeypatch.setattr("tallyring._http.transport.ANSWER_S", 3_600.0)
     async with LocalRing(("eu",)) as ring, AsyncClient(ring["eu"].url, timeout_s=0.5) as game:
-        ring.pause("eu")
+        process_faults.pause(ring, "eu")
         with pytest.raises(Unreachable):
             await game.top("b")
         with pytest.raises(Unreachable):
             await game.add("b", "ann")
-        ring.resume("eu")
+        process_faults.resume(ring, "eu")

@@ -19,6 +19,7 @@ from functools import partial
 import pytest
 from aiohttp import web
 
+from bench import process_faults
 from cluster.local_ring.agent import free_port, has_loopback_addresses
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
@@ -168,9 +169,9 @@ async def test_every_result_counts_once_through_a_freeze_and_a_kill(example, sec
         """Whether both regions stored one result. After a stray timeout, the client skips eu."""
         key = f"match-{totals['ann']}"
         await play(send, f"before-{key}")
-        ring.pause("eu")
+        process_faults.pause(ring, "eu")
         await play(send, key)
-        ring.resume("eu")
+        process_faults.resume(ring, "eu")
         await play(send, f"after-{key}")
         with suppress(TimeoutError):
             await eventually(partial(has_key, "eu", key), within_s=10)
@@ -188,7 +189,7 @@ async def test_every_result_counts_once_through_a_freeze_and_a_kill(example, sec
         resent = add(7, "resent", "ann")
         totals["ann"] += 7
         assert await send(resent) == STORED
-        ring.pause("eu")  # so that the kill interrupts a request
+        process_faults.pause(ring, "eu")  # so that the kill interrupts a request
         playing = asyncio.create_task(play(send, "during-kill"))
         await asyncio.wait([playing], timeout=0.2)
         assert not playing.done()

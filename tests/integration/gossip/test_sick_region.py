@@ -11,6 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
+from bench import process_faults
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.local_ring_rig import SETTINGS, SUM, add, define, scores, show
@@ -90,9 +91,9 @@ async def test_the_others_keep_replicating_and_it_catches_up(sickness: str | Ans
         await settled(ring)
         before = [ring[name].resident_bytes for name in "ab"]
         if isinstance(sickness, str):
-            ring.pause("c")
+            process_faults.pause(ring, "c")
             await healthy_regions_replicate(session, ring)
-            ring.resume("c")
+            process_faults.resume(ring, "c")
         else:
             ring.kill("c")
             proxy = ring["c"].proxy

@@ -15,6 +15,7 @@ import pytest_asyncio
 from agent.boards.windows.series import KEYS
 from agent.entry import time_ms
 from agent.shards import shard_of
+from bench import process_faults
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import following_advice
 from tests.integration.fixtures.barrier import settled
@@ -127,7 +128,7 @@ async def test_a_clock_that_was_ahead_for_some_seconds_has_closed_nothing(three:
         if turn == 0:
             read = alarm_reader(three.session, three.ring["c"])
             async with following_advice("clock_off", "Until it is corrected", read):
-                three.ring.set_clock_right("c")
+                process_faults.set_clock_right(three.ring, "c")
 
             async def right() -> bool:
                 return "clock" not in await three.alarms("c")
@@ -150,7 +151,7 @@ async def test_correcting_the_clock_of_one_of_two_agents_clears_the_alarms_of_bo
             following_advice("clock_off", "until the inaccurate clock is corrected", read_b),
             following_advice("redis_clock", "correct the inaccurate clock", read_b),
         ):
-            ring.set_clock_right("b")
+            process_faults.set_clock_right(ring, "b")
         await add(session, ring["b"], "m", 10)
         await show(session, ring, {"m": 11})
 

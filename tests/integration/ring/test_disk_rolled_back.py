@@ -11,6 +11,7 @@ import pytest
 
 from agent.store.async_store import FLUSH_QUIET_S
 from agent.store.lock import DATABASE
+from bench import process_faults
 from cluster.local_ring.agent import LocalAgent, free_port
 from cluster.local_ring.ring import LocalRing
 from tests.chaos import disks
@@ -131,10 +132,10 @@ async def test_a_restored_file_that_is_put_back_to_before_its_first_start(
         await show(session, ring, {"m": 100})
         await ring.stop("a")
         await asyncio.to_thread(disks.roll_back, ring["a"], tmp_path / "copy")
-        ring.pause("b")
+        process_faults.pause(ring, "b")
         await ring.start("a")
         await add(session, ring["a"], "m", 10)
-        ring.resume("b")
+        process_faults.resume(ring, "b")
         await show(session, ring, {"m": 110})
 
 

@@ -14,6 +14,7 @@ import pytest
 
 from agent.crdt.space import RING_SPACE
 from agent.store.lock import DATABASE
+from bench import process_faults
 from cluster.demo.expected import Entry, Expectation
 from cluster.local_ring.board_spec import BoardSpec
 from cluster.local_ring.ring import LocalRing, RingError
@@ -96,7 +97,7 @@ async def test_others_go_on_while_one_hangs_and_it_catches_up(
 ) -> None:
     async with LocalRing(("a", "b", "c"), settings=SETTINGS) as ring:
         await define(session, ring, SUM)
-        ring.pause("c")
+        process_faults.pause(ring, "c")
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(HANG_S):
                 await scores(session, ring["c"])
@@ -108,7 +109,7 @@ async def test_others_go_on_while_one_hangs_and_it_catches_up(
             return shown == [{"m": 100}] * 2
 
         await eventually(exchanged)
-        ring.resume("c")
+        process_faults.resume(ring, "c")
         await add(session, ring["c"], "m", 1_000)
         await show(session, ring, {"m": 1_100})
 
@@ -173,7 +174,7 @@ async def test_an_agent_outlives_a_full_disk_that_takes_no_line_of_its_log_eithe
         await define(session, ring, SUM)
         await add(session, ring["a"], "m", 1)
         log_bytes = ring["a"].log.stat().st_size
-        ring.limit_files("a", 0)
+        process_faults.limit_files(ring, "a", 0)
         ring.cut_off("b")
         status, problem = await answer(session, ring["a"], "POST", "/v1/counters/c", {"by": 1})
         assert (status, problem["definite"]) == (503, True), problem
@@ -185,7 +186,7 @@ async def test_an_agent_outlives_a_full_disk_that_takes_no_line_of_its_log_eithe
 
         await eventually(has_noticed)
         assert ring["a"].log.stat().st_size == log_bytes
-        ring.limit_files("a", None)
+        process_faults.limit_files(ring, "a", None)
         ring.heal()
         await add(session, ring["a"], "m", 1)
         await show(session, ring, {"m": 2})

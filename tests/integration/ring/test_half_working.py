@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 from redis.asyncio import Redis
 
+from bench import process_faults
 from bench.local_reader import LocalReader
 from bench.rank_servers import start_server
 from cluster.local_ring.ring import LocalRing
@@ -166,7 +167,7 @@ async def test_start_does_not_wait_for_a_lost_peer_and_a_heal_is_not_stale(tmp_p
 async def test_paused_agent_is_stale_until_it_has_caught_up(tmp_path, shards):
     gossip = SETTINGS["gossip"] | {"chunk_rows_max": 8}
     async with regions_of(tmp_path, shards, gossip=gossip) as regions:
-        regions.ring.pause("eu")
+        process_faults.pause(regions.ring, "eu")
         try:
             queued_read = asyncio.create_task(regions.ann(regions.eu))
             for batch in range(8):
@@ -174,7 +175,7 @@ async def test_paused_agent_is_stale_until_it_has_caught_up(tmp_path, shards):
             await regions.add(regions.us, 99)
             await until(partial(regions.ann, regions.reader.url), equals=(10, STALE))
         finally:
-            regions.ring.resume("eu")
+            process_faults.resume(regions.ring, "eu")
         assert await queued_read == (10, STALE)
 
         async def views():

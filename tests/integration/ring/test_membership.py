@@ -11,6 +11,7 @@ import aiohttp
 from redis import Redis
 
 from agent.gossip.ring_secret import name_of_secret, read_secrets
+from bench import process_faults
 from cluster.local_ring.agent import AgentProcess, LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import following_advice
@@ -134,7 +135,7 @@ async def test_leaving_waits_for_who_is_away_and_goes_on_after_a_restart(
     async with LocalRing(("a", "b"), settings=SETTINGS) as ring:
         await define(session, ring, SUM)
         await all_met(session, ring)
-        ring.pause("b")
+        process_faults.pause(ring, "b")
         await add(session, ring["a"], "m", 5)
         late = await Cli(ring["a"]).call("ring", "leave", "--wait", "0")
         assert late.exit_code == 1
@@ -156,7 +157,7 @@ async def test_leaving_waits_for_who_is_away_and_goes_on_after_a_restart(
         ready, reasons = await answer(session, ring["a"], "GET", "/readyz")
         assert ready == 503
         assert any("leaving" in reason for reason in reasons["reasons"])
-        ring.resume("b")
+        process_faults.resume(ring, "b")
         assert await asyncio.to_thread(process.wait, EXIT_S) == 0
         ring["a"].process = None
         await eventually(partial(scores, session, ring["b"]), equals={"m": 5})
@@ -264,14 +265,14 @@ async def test_a_removal_waits_for_every_active_member(session: aiohttp.ClientSe
         await define(session, ring, SUM)
         await all_met(session, ring)
         ring.kill("b")
-        ring.pause("c")
+        process_faults.pause(ring, "c")
         late = await Cli(ring["a"]).call("ring", "remove", "b", "--force", "--wait", "0.5")
         assert late.exit_code == 1
         assert "not yet confirmed by c" in late.stderr
         shown = await member_of(session, ring["a"], "b")
         assert shown is not None
         assert (shown["status"], shown["unconfirmed"]) == ("removed", ["c"])
-        ring.resume("c")
+        process_faults.resume(ring, "c")
         again = await Cli(ring["a"]).says("ring", "remove", "b")
         assert again.startswith("b was already removed\nb was removed"), again
         done = await Cli(ring["a"]).answers("ring", "remove", "b")

@@ -14,6 +14,7 @@ from tallyring import AsyncClient, MemberErased, Profile, Rebuilding
 from tallyring.redis import AsyncReader
 
 from agent.ranks.profiles import profile_keys
+from bench import process_faults
 from cluster.commands.common.api import Api
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.ring import LocalRing
@@ -149,14 +150,14 @@ async def test_client_and_direct_reader_return_the_same_profiles(regions):
         stream = game.live("sdk", **options)
         assert [row.profile for row in await anext(stream)] == expected
         await stream.aclose()
-        regions.ring.pause("a")
+        process_faults.pause(regions.ring, "a")
         try:
             async with Redis.from_url(agent.redis_url) as redis:
                 await redis.unlink(profile_keys(1).served)
             with pytest.raises(Rebuilding):
                 await reader.top("sdk", **options)
         finally:
-            regions.ring.resume("a")
+            process_faults.resume(regions.ring, "a")
         assert [row.profile for row in await game.among("sdk", players, **options)] == expected
 
 
