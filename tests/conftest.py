@@ -118,12 +118,6 @@ def pytest_collection_modifyitems(items):
     items.sort(key=lambda item: starts[item.path] * (3 if item.path in short else 2))
 
 
-def pytest_collection_finish():
-    """Exclude imported modules and collected tests from garbage collection and leak scans."""
-    gc.collect()
-    gc.freeze()
-
-
 def pytest_terminal_summary(terminalreporter, config, exitstatus):
     seed = config.getoption("delay_seed")
     if seed is not None and exitstatus == pytest.ExitCode.TESTS_FAILED:
@@ -177,10 +171,11 @@ def no_missed_wake_ups():
 @pytest.fixture(scope="module", autouse=True)
 def no_leaked_sockets(request):
     """Fail the module that leaves a TCP socket open, not the test that later collects it."""
-    before = _open_sockets()
+    gc.collect()
+    gc.freeze()  # later collections and scans skip whatever earlier modules have left
     yield
     gc.collect()  # unreachable sockets and files emit ResourceWarning, which is an error
-    leaked = _open_sockets() - before
+    leaked = _open_sockets()
     assert not leaked, f"{request.node.name} left sockets open: {leaked}"
 
 

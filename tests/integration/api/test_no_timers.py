@@ -23,7 +23,7 @@ from agent.projection import pace as projection_pace
 from agent.projection import projector
 from agent.projection.follower import Follower
 from agent.projection.status import Phase
-from agent.ranks.embedded import EmbeddedValkey, as_agent
+from agent.ranks.embedded import as_agent
 from agent.reader.services import reader_services
 from agent.scheduling import batching
 from agent.service.dispatch import dispatch
@@ -34,6 +34,7 @@ from agent.store.journal import Journal
 from cluster.local_ring.agent import free_port
 from tests.integration.fixtures.api_rig import start_agent
 from tests.integration.fixtures.loops import running_loops
+from tests.integration.fixtures.reuse import empty_valkey
 from tests.virtual_time import idle
 
 pytestmark = pytest.mark.virtual_time
@@ -78,9 +79,7 @@ async def ring_of(folder, *names):
             region, port = name.partition("-")[0], free_port()
             (folder / name).mkdir()
             if region not in redis_urls:
-                await (valkey := EmbeddedValkey(folder / name, 0)).start()
-                stack.push_async_callback(valkey.stop)
-                redis_urls[region] = valkey.url
+                redis_urls[region] = stack.enter_context(empty_valkey())
             url, seeds = f"http://127.0.0.1:{port}", [agent.url for agent in agents]
             settings = {
                 "agent": {"region": region, "name": name, "data_dir": name},
