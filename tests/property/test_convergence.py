@@ -34,6 +34,8 @@ def test_pn_counter_is_its_increments_minus_its_decrements(history):
     regions = Regions(rule="sum", ties="member")
     for at in regions.play(history):
         assert (regions.score(*at) or 0) == sum(regions.numbers(*at))
+        if 0 not in regions.numbers(*at):  # whether it adds a slot depends on the other regions
+            assert_cells_equal_counter_update_and_merge(regions, at)
 
 
 @pytest.mark.parametrize(("order", "best"), [("high", max), ("low", min)])
@@ -42,6 +44,8 @@ def test_max_register_is_the_best_score(order, best, history):
     regions = Regions(rule="best", order=order)
     for at in regions.play(history):
         assert regions.score(*at) == best(regions.numbers(*at), default=None)
+        if order == "high":
+            assert_cells_equal_max_register_update_and_merge(regions, at)
 
 
 @pytest.mark.asyncio(loop_scope="module")
@@ -65,28 +69,22 @@ async def test_sqlite_and_the_redis_sorted_sets_converge(real_agents, rule, tota
 # The write and merge paths inline the functions of agent/crdt. These show that they are equal.
 
 
-@given(histories(st.integers(-9, 9).filter(bool)))
-def test_stored_vectors_equal_counter_update_and_merge(history):
-    regions = Regions(rule="sum", ties="member")
-    for at in regions.play(history):
-        vectors = {}
-        for replica, amount, at_ms in regions.writes(*at):
-            vectors[replica] = counter.update(vectors.get(replica, {}), replica, amount, at_ms)
-        merged = reduce(counter.merge, vectors.values(), {})
-        assert regions.cells(*at) == merged == counter.merge(merged, merged)
-        assert (regions.score(*at) or 0) == counter.value(merged.items())
+def assert_cells_equal_counter_update_and_merge(regions, at):
+    vectors = {}
+    for replica, amount, at_ms in regions.writes(*at):
+        vectors[replica] = counter.update(vectors.get(replica, {}), replica, amount, at_ms)
+    merged = reduce(counter.merge, vectors.values(), {})
+    assert regions.cells(*at) == merged == counter.merge(merged, merged)
+    assert (regions.score(*at) or 0) == counter.value(merged.items())
 
 
-@given(histories(st.integers(0, 9)))
-def test_stored_registers_equal_max_register_update_and_merge(history):
-    regions = Regions(rule="best")
-    for at in regions.play(history):
-        registers = {}
-        for replica, score, at_ms in regions.writes(*at):
-            registers[replica] = max_register.update(registers.get(replica), score, at_ms)
-        if merged := reduce(max_register.merge, registers.values(), None):
-            assert [*regions.cells(*at).values()] == [merged]
-            assert regions.score(*at) == max_register.value(merged)[0]
+def assert_cells_equal_max_register_update_and_merge(regions, at):
+    registers = {}
+    for replica, score, at_ms in regions.writes(*at):
+        registers[replica] = max_register.update(registers.get(replica), score, at_ms)
+    if merged := reduce(max_register.merge, registers.values(), None):
+        assert [*regions.cells(*at).values()] == [merged]
+        assert regions.score(*at) == max_register.value(merged)[0]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache, reduce
 from typing import Any, cast
 
 import pytest
@@ -84,37 +85,33 @@ TYPES = {
 }
 
 
-@st.composite
-def values(draw: st.DrawFn, kind: Type) -> Value:
-    """A value produced by a random sequence of operations."""
-    value: Value | None = None
-    for operation in draw(st.lists(kind.operations, min_size=1, max_size=5)):
-        value = kind.apply(value, operation)
-    assert value is not None
-    return value
+@cache
+def values(kind: Type) -> st.SearchStrategy[Value]:
+    """Values produced by random sequences of operations."""
+    sequences = st.lists(kind.operations, min_size=1, max_size=5)
+    return sequences.map(lambda operations: reduce(kind.apply, operations, None))
 
 
-@pytest.fixture(params=TYPES, scope="module")
-def kind(request: pytest.FixtureRequest) -> Type:
-    return TYPES[request.param]
-
-
+@pytest.mark.parametrize("kind", TYPES.values(), ids=TYPES)
 @given(data=st.data())
-def test_the_join_is_associative_commutative_and_idempotent(
-    kind: Type, data: st.DataObject
-) -> None:
+def test_type_obeys_the_laws(kind: Type, data: st.DataObject) -> None:
+    """The laws share their examples, because generating them takes most of the time."""
     a, b, c = (data.draw(values(kind)) for _ in range(3))
+    operation = data.draw(kind.operations)
+    assert_join_is_associative_commutative_and_idempotent(a, b, c)
+    assert_order_is_total_and_join_is_one_of_its_inputs(a, b)
+    assert kind.apply(a, operation) >= a, "operations only raise a value"
+    assert_joined_delta_equals_applied_operation(kind, a, b, operation)
+
+
+def assert_join_is_associative_commutative_and_idempotent(a: Value, b: Value, c: Value) -> None:
     assert join(a, b) == join(b, a)
     assert join(join(a, b), c) == join(a, join(b, c))
     assert join(a, a) == a
     assert join(None, a) == a
 
 
-@given(data=st.data())
-def test_the_order_is_total_and_the_join_is_one_of_its_inputs(
-    kind: Type, data: st.DataObject
-) -> None:
-    a, b = data.draw(values(kind)), data.draw(values(kind))
+def assert_order_is_total_and_join_is_one_of_its_inputs(a: Value, b: Value) -> None:
     assert (a < b) + (a == b) + (b < a) == 1
     joined = join(a, b)
     assert joined in (a, b)
@@ -122,21 +119,14 @@ def test_the_order_is_total_and_the_join_is_one_of_its_inputs(
     assert joined >= b
 
 
-@given(data=st.data())
-def test_operations_only_raise_a_value(kind: Type, data: st.DataObject) -> None:
-    before = data.draw(values(kind))
-    assert kind.apply(before, data.draw(kind.operations)) >= before
-
-
-@given(data=st.data())
-def test_a_delta_joined_equals_the_operation_applied(kind: Type, data: st.DataObject) -> None:
-    replica = data.draw(values(kind))
-    operation = data.draw(kind.operations)
+def assert_joined_delta_equals_applied_operation(
+    kind: Type, replica: Value, concurrent: Value, operation: Any
+) -> None:
     after = kind.apply(replica, operation)
     # A single-writer slot's delta is its new value; other types apply the operation to None.
     delta = after if kind.single_writer else kind.apply(None, operation)
     assert join(replica, delta) == after
-    other = replica if kind.single_writer else data.draw(values(kind))
+    other = replica if kind.single_writer else concurrent
     assert join(other, after) == join(join(other, replica), delta)
 
 

@@ -21,7 +21,7 @@ from agent.archive.objects import HOUR_MS
 from agent.archive.search import Search
 from agent.archive.spool import Accepted, Spool
 from agent.archive.upload import UploadTask, upload
-from agent.backups.bucket import DELETES_AT_ONCE, bucket_at
+from agent.backups.bucket import DELETES_AT_ONCE, Bucket, bucket_at
 from agent.backups.catalog import ring_objects
 from agent.backups.folder_store import FolderStore
 from agent.config import parse
@@ -98,6 +98,8 @@ def shard(tmp_path, monkeypatch):
         real(store, key, content)
         shard.set_store_time(key)
 
+    # Each call would read the machine's mount table several times; see test_mounts.py.
+    monkeypatch.setattr(Bucket, "_require_mount", lambda _: None)
     shard = Shard(tmp_path)
     monkeypatch.setattr(FolderStore, "write", write)
     monkeypatch.setattr("agent.archive.upload.time", SimpleNamespace(monotonic=lambda: 0.0))

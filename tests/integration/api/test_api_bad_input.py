@@ -8,6 +8,7 @@ import gzip
 import json
 import zlib
 from collections.abc import AsyncIterator
+from functools import cache
 from typing import Any
 
 import msgpack
@@ -262,13 +263,17 @@ async def test_msgpack_data_without_a_json_equivalent_is_rejected(api: Api, data
     assert "data" in answer.body["detail"]
 
 
+@cache
+def compressed_64_mib(encoding: str) -> bytes:
+    plain = b'{"entries": [' + b" " * (64 * 2**20) + b"]}"
+    return (gzip.compress if encoding == "gzip" else zlib.compress)(plain, 1)
+
+
 @pytest.mark.parametrize("encoding", ["gzip", "deflate"])
 @pytest.mark.parametrize("path", [ENTRIES, "/v1/peer"])
 async def test_body_limit_applies_after_decompression(api: Api, encoding: str, path: str) -> None:
-    plain = b'{"entries": [' + b" " * (64 * 2**20) + b"]}"
-    packed = (gzip.compress if encoding == "gzip" else zlib.compress)(plain, 9)
+    packed = compressed_64_mib(encoding)
     assert len(packed) < 2**20
-    del plain
     headers = {"Content-Encoding": encoding}
     answer = await refused(api, "POST", path, raw=packed, headers=headers)
     assert (answer.status, answer.code) == (413, "too_large")

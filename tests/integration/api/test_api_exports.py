@@ -7,6 +7,7 @@ import json
 import subprocess
 import sys
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
 
 import aiohttp
@@ -84,18 +85,18 @@ CHANGES = {
 }
 
 
-@pytest.mark.parametrize("what", CHANGES)
-async def test_modified_export_fails_verification(api: Api, tmp_path: Path, what: str) -> None:
+async def test_modified_export_fails_verification(api: Api, tmp_path: Path) -> None:
     await certified(api, ann=5, bob=4)
     content = (await raw_export(api))[1]
     file = tmp_path / "final.jsonl"
     file.write_bytes(content)
     verify(file)
-    right, wrong = CHANGES[what]
-    at = content.rindex(right)
-    file.write_bytes(content[:at] + wrong + content[at + len(right) :])
-    with pytest.raises(ExportError):
-        verify(file)
+    for what, (right, wrong) in CHANGES.items():
+        at = content.rindex(right)
+        file.write_bytes(content[:at] + wrong + content[at + len(right) :])
+        with suppress(ExportError):
+            verify(file)
+            pytest.fail(f"a change to {what} was not detected")
     file.write_bytes(content[: len(content) // 2])
     with pytest.raises(ExportError):
         verify(file)

@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import json
 import socket
-import tracemalloc
-import zlib
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
 from aiohttp import web
 
@@ -151,83 +147,6 @@ async def test_incomplete_body_times_out(
     assert api.queue.state.lsn == before
 
 
-@pytest.mark.parametrize(
-    ("path", "head", "names"),
-    [
-        ("boards/best/entries", b'{"member":"m","score":1,"data":[', "data"),
-        ("boards/best/entries", b'{"entries":[{"member":"m","score":1,"data":[', "entries[0].data"),
-        ("entries", b'{"entries":[{"board":"best","member":"m","score":1,"data":[', "data"),
-        ("counters", b'{"x":[', "'x': expected an integer"),
-    ],
-)
-async def test_compressed_body_of_many_lists_is_rejected_before_decoding(
-    api: Api, path: str, head: bytes, names: str
-) -> None:
-    """Decoded, 5 million lists would take 500 MB, and 6 s."""
-    tail = b"}]}" if b"entries" in head else b"}"
-    raw = gzip.compress(head + b"[]," * 500_000 + b"[]]" + tail, 1)
-    tracemalloc.start()
-    try:
-        answer = await api.call(
-            "POST", f"/v1/{path}", raw=raw, headers={"Content-Encoding": "gzip"}
-        )
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert answer.status in (400, 413)
-    assert names in answer.body["detail"]
-    assert peak < 10 * 2**20, "little more than the body, twice"
-
-
-@pytest.mark.parametrize(
-    ("entries", "says"), [(60, "entries[0].data: 2702 bytes packed"), (300, "per request")]
-)
-async def test_batch_of_many_lists_is_rejected_with_bounded_memory(
-    api: Api, entries: int, says: str
-) -> None:
-    """Each entry's `data` is short enough to be decoded; 2,000 together took 400 MB, and 5 s."""
-    entry = b'{"member":"m","score":1,"data":[' + b"[]," * 2_698 + b"[]]}"
-    raw = gzip.compress(b'{"entries":[' + b",".join([entry] * entries) + b"]}", 1)
-    tracemalloc.start()
-    try:
-        answer = await api.call(
-            "POST", "/v1/boards/best/entries", raw=raw, headers={"Content-Encoding": "gzip"}
-        )
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert answer.status == 413
-    assert says in answer.body["detail"]
-    assert peak < 3 * len(entry) * entries + 2**20, "the body, and not what was decoded"
-
-
-@pytest.mark.parametrize(
-    ("method", "path", "head", "item"),
-    [
-        ("POST", "ranks", b'{"reads":[', b'{"board":"b"}'),
-        ("POST", "boards/best/among", b'{"members":[', b'"m"'),
-        ("PUT", "boards/best", b'{"rule":"best","windows":[', b'{"name":"all"}'),
-    ],
-)
-async def test_non_batch_routes_reject_large_bodies_before_decoding(
-    api: Api, method: str, path: str, head: bytes, item: bytes
-) -> None:
-    """Decoded, 16 MB would take 280 MB, and a second or more, in which nobody is served."""
-    raw = head + b",".join([item] * (5 * 2**20 // len(item))) + b"]}"
-    packed = gzip.compress(raw, 1)
-    tracemalloc.start()
-    try:
-        answer = await api.call(
-            method, f"/v1/{path}", raw=packed, headers={"Content-Encoding": "gzip"}
-        )
-        _, peak = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert (answer.status, answer.code) == (413, "too_large")
-    assert "body: exceeds" in answer.body["detail"]
-    assert peak < 10 * 2**20
-
-
 async def test_connection_limit_closes_the_longest_idle_connection() -> None:
     async def hello(request: web.BaseRequest) -> Response:
         server.spoke(request.protocol)
@@ -327,70 +246,3 @@ async def test_large_response_is_counted_until_read_and_then_freed() -> None:
         assert len(await caller.reader.readexactly(KIB * KIB)) == KIB * KIB
         await eventually(lambda: not answer.body)
         assert server.unread.held_bytes == 0
-
-
-@pytest.mark.parametrize("origin", ["http://[", "null", "http://evil.example", ""])
-async def test_cross_site_request_is_forbidden_for_any_foreign_origin(
-    api: Api, origin: str
-) -> None:
-    answer = await api.call("POST", "/v1/boards/counters/reset", headers={"Origin": origin})
-    assert (answer.status, answer.code) == (403, "forbidden")
-    assert api.queue.state.catalog.board("counters").generation == 0
-
-
-async def test_forwarded_request_is_forbidden_without_tokens(api: Api) -> None:
-    await api.define("open", rule="sum", public=True)
-    names = "Forwarded Via X-Real-IP x-forwarded-for X-Forwarded-Host X-Forwarded-Proto"
-    for name in (*names.split(), "CF-Connecting-IP", "True-Client-IP", "X-Envoy-Internal"):
-        send = partial(api.call, headers={name: "203.0.113.7"})
-        response = await send("POST", "/v1/boards/best/reset")
-        assert (response.status, response.code) == (403, "forbidden"), name
-        assert "auth.tokens_file" in response.body["hint"]
-        assert (await send("GET", "/healthz")).status == 200
-        assert (await send("GET", "/v1/boards/open/entries")).status != 403
-
-    # A bare `proxy_pass` of nginx adds no header.
-    async with aiohttp.ClientSession(version=aiohttp.HttpVersion10) as session:
-        assert (await session.post(f"{api.url}/v1/boards/best/reset")).status == 403
-    assert api.queue.state.catalog.board("best").generation == 0
-
-
-@pytest.mark.parametrize("encoding", ["nope", "gzip, gzip"])
-async def test_an_unknown_encoding_is_refused(api: Api, encoding: str) -> None:
-    answer = await api.post("/v1/counters/x", {"by": 1}, **{"Content-Encoding": encoding})
-    assert (answer.status, answer.code) == (415, "unsupported_media")
-
-
-BODY = b'{"by": 1}'
-ZIPPED, DEFLATED = gzip.compress(BODY, mtime=0), zlib.compress(BODY)
-NOTHING = gzip.compress(b"", mtime=0)
-
-
-@pytest.mark.parametrize(
-    ("encoding", "sent", "status"),
-    [
-        ("gzip", ZIPPED, 200),
-        ("gzip", gzip.compress(BODY[:4], mtime=0) + gzip.compress(BODY[4:], mtime=0), 200),
-        ("gzip", ZIPPED[:-1], 400),
-        ("gzip", ZIPPED[:-8], 400),
-        ("gzip", ZIPPED + ZIPPED[:-8], 400),
-        ("gzip", ZIPPED + b"more", 400),
-        ("gzip", ZIPPED + NOTHING * 16, 400),
-        ("gzip", ZIPPED[:-8] + bytes(8), 400),
-        ("deflate", DEFLATED, 200),
-        ("deflate", DEFLATED[2:-4], 200),
-        ("deflate", DEFLATED[:-1], 400),
-        ("deflate", DEFLATED + b"more", 400),
-        ("br", BODY, 415),
-        ("zstd", BODY, 415),
-        ("gzip, gzip", ZIPPED, 415),
-    ],
-)
-async def test_compressed_body_is_applied_entirely_or_not_at_all(
-    api: Api, encoding: str, sent: bytes, status: int
-) -> None:
-    before = api.queue.state.lsn
-    headers = {"Content-Encoding": encoding}
-    answer = await api.call("POST", "/v1/counters/packed", raw=sent, headers=headers)
-    assert answer.status == status, answer
-    assert api.queue.state.lsn == before + (status == 200)

@@ -9,6 +9,7 @@ from agent.errors import StoreError, Unavailable
 from agent.scheduling.background_loop import BackgroundLoop
 from agent.scheduling.failure_log import RESTART_S
 from tests.integration.fixtures.gossip_rig import running
+from tests.integration.fixtures.operator_rig import skip_time
 from tests.virtual_time import idle
 from tests.waiting import eventually
 
@@ -24,9 +25,9 @@ async def test_stopped_peer_is_a_warning_only_once_a_restart_would_have_ended(tm
         with capture_logs() as logs:
             async with running(tmp_path, "b", [first.url]):
                 await idle()
-            await asyncio.sleep(RESTART_S / 2)
+            await skip_time(RESTART_S / 2)
             assert set(levels(logs, "exchange_failed")) == {"info"}
-            await asyncio.sleep(RESTART_S)
+            await skip_time(RESTART_S)
             assert levels(logs, "exchange_failed").count("warning") == 1
 
 

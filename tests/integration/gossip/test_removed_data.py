@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from agent.repair import removed_data
 from agent.service.admin.ring_changes import RemoveRequest, remove
 from agent.service.erasures import erase_member, receipt_of
 from agent.store.lock import DATABASE
@@ -14,9 +15,12 @@ from tests.waiting import eventually
 
 pytestmark = pytest.mark.virtual_time
 
+CHECK_S = 0.5  # even in virtual time, each second costs many rounds of gossip
+
 
 @pytest.fixture
-async def ring(tmp_path):
+async def ring(tmp_path, monkeypatch):
+    monkeypatch.setattr(removed_data, "CHECK_S", CHECK_S)
     async with ring_of(tmp_path, ("a", "b")) as ring:
         await ring.agents["b"].do(entry("ann"))
         await ring.idle()
@@ -39,7 +43,7 @@ async def test_missing_write_raises_an_alarm_until_it_is_imported_or_deleted(rin
     successor, folder = await rejoin(ring, entry("ann", "match-7", add=10), entry("bob"))
     a, advice = ring.agents["a"], f"tallyring import --quarantine {folder / DATABASE}"
     async with following_advice("removed_data", advice, alarm_reader(successor)):
-        await ring.advance(12)
+        await ring.advance(2.4 * CHECK_S)
         assert any(advice in each for each in a.peers.link_of("b_2").alarms)
         if imports:
             await import_database(a, folder / DATABASE)

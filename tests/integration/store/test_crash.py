@@ -8,9 +8,13 @@ import sqlite3
 import subprocess
 import sys
 from collections import Counter, defaultdict
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from random import Random
+from subprocess import PIPE
+
+import pytest
 
 from agent.boards.definition import COUNTERS
 from agent.crdt.cell import Row
@@ -23,29 +27,34 @@ from agent.store.snapshot import SqliteSnapshot
 from agent.store.sqlite import SqliteStore
 
 ROUNDS = 12
+FILE = "tallyring.db"
 ROOT = Path(__file__).parents[3]
 INC, PEER = 7, 99
 
 
-def killed_after(path: Path, seed: int, lines: int) -> tuple[Counter[str], Counter[str]]:
-    """Run the child until it has said so many lines, kill it; (acknowledged, asked) by member."""
-    child = subprocess.Popen(
-        [sys.executable, str(ROOT / "tests/integration/fixtures/commit_child.py"), path, str(seed)],
-        stdout=subprocess.PIPE,
-        env={"PYTHONPATH": str(ROOT)},
-    )
-    assert child.stdout is not None
-    said = [child.stdout.readline() for _ in range(lines)]
-    os.kill(child.pid, signal.SIGKILL)
-    said += child.stdout.readlines()
-    child.stdout.close()
-    assert child.wait() == -signal.SIGKILL
+@pytest.fixture
+def child(tmp_path: Path) -> Iterator[subprocess.Popen]:
+    command = [sys.executable, ROOT / "tests/integration/fixtures/commit_child.py", tmp_path / FILE]
+    environment = {"PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(command, stdin=PIPE, stdout=PIPE, env=environment) as process:
+        yield process
+
+
+def killed_after(child, seed: int, lines: int) -> tuple[Counter[str], Counter[str]]:
+    """Run a writer until it has said so many lines, kill it; (acknowledged, asked) by member."""
+    child.stdin.write(b"%d\n" % seed)
+    child.stdin.flush()
+    pid, said = int(child.stdout.readline()), []
+    while not (line := child.stdout.readline()).startswith(b"exit"):
+        said.append(line)
+        if len(said) == lines:
+            os.kill(pid, signal.SIGKILL)
+    assert int(line.split()[1]) == -signal.SIGKILL
     acknowledged: Counter[str] = Counter()
     asked: Counter[str] = Counter()
     for line in said:
-        if line.endswith(b"\n"):
-            verb, member, amount = line.decode().split()
-            (acknowledged if verb == "ack" else asked)[f"{member} {amount}"] += 1
+        verb, member, amount = line.decode().split()
+        (acknowledged if verb == "ack" else asked)[f"{member} {amount}"] += 1
     return acknowledged, asked
 
 
@@ -101,12 +110,12 @@ def check_file(path: Path, boot: int) -> dict[bytes, dict[int, int]]:
         return found
 
 
-def test_every_acknowledged_write_survives_kill_9_and_none_counts_twice(tmp_path: Path) -> None:
-    path, chance = tmp_path / "tallyring.db", Random(20)
+def test_every_acknowledged_write_survives_kill_9_and_none_counts_twice(tmp_path, child) -> None:
+    path, chance = tmp_path / FILE, Random(20)
     acknowledged: Counter[str] = Counter()
     asked: Counter[str] = Counter()
     for number in range(ROUNDS):
-        new_acks, new_asks = killed_after(path, number, lines=chance.randint(1, 400))
+        new_acks, new_asks = killed_after(child, number, lines=chance.randint(1, 400))
         acknowledged += new_acks
         asked += new_asks
         found = check_file(path, boot=number + 1)
