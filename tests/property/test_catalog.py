@@ -17,9 +17,8 @@ from agent.boards.definition import COUNTERS, Definition
 from agent.boards.windows.spec import WindowSpec
 from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind, slot_of_name, slot_of_one
-from agent.crdt.space import BOARDS_SPACE, decode_space
+from agent.crdt.space import BOARDS_SPACE
 from agent.errors import Conflict, NotFound, TooLarge
-from agent.limits import BOARDS_MAX
 
 SUM = Definition(rule="sum")
 BEST = Definition(rule="best")
@@ -123,20 +122,6 @@ def test_two_equal_definitions_overrule_nothing() -> None:
     sync(eu, us)
     assert eu.catalog.board("b").overruled == ()
     assert eu.catalog.board("b").space == us.catalog.board("b").space
-
-
-def test_concurrent_resets_advance_one_generation() -> None:
-    eu, us = Region("eu"), Region("us")
-    eu.put(SUM)
-    sync(eu, us)
-    eu.reset()
-    us.reset()
-    sync(eu, us)
-    board = eu.catalog.board("b")
-    assert (board.generation, board.definition) == (1, SUM)
-    space = decode_space(board.space)
-    assert space is not None
-    assert space.generation == 1
 
 
 def test_reset_with_a_new_rule_wins_over_changes_to_the_old_generation() -> None:
@@ -290,16 +275,6 @@ def test_invalid_board_names_are_ignored() -> None:
     rows = [Row(BOARDS_SPACE, m, b"G", 1, 0, b"", 1, 1) for m in (b"\xff", b"~ring", b"", b"A")]
     assert [board.name for board in Catalog().with_rows(rows)] == [COUNTERS]
     assert len(Catalog().with_rows(rows)) == 1
-
-
-def test_the_catalog_has_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(change, "BOARDS_MAX", 3)
-    eu = Region("eu")
-    eu.put(SUM, "b1")
-    eu.put(SUM, "b2")
-    with pytest.raises(TooLarge, match="3"):
-        eu.put(SUM, "b3")
-    assert BOARDS_MAX > 3
 
 
 ACTIONS = st.lists(

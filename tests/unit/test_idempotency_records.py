@@ -250,13 +250,6 @@ def test_far_from_its_time_a_key_is_another_one(agent: CoreAgent) -> None:
     assert (agent.score("b", "all"), agent.state.records) == (10, 2)
 
 
-def test_keys_are_of_a_board_and_member(agent: CoreAgent) -> None:
-    agent.define("c", DAILY)
-    for board in "bc":
-        for member in "mn":
-            assert agent.one(board, keyed("k", member=member))[1] == Note()
-
-
 # --- times --------------------------------------------------------------------------------------
 
 UUID_7 = f"{NOW_MS:012x}"

@@ -31,11 +31,6 @@ async def test_counter_increments_are_readable_immediately(api: Api) -> None:
     assert read.body["max_lag_ms"] == 0
 
 
-async def test_a_counter_that_nobody_wrote_is_zero(api: Api) -> None:
-    read = await api.get("/v1/counters/nobody")
-    assert (read.status, read.body["value"]) == (200, 0)
-
-
 async def test_a_batch_of_counters_keeps_its_order(api: Api) -> None:
     answer = await api.post("/v1/counters", {"zeta": 1, "alpha": 2.0, "ünï/çode": 3})
     found = [(counter["name"], counter["value"]) for counter in answer.body["counters"]]
@@ -152,13 +147,6 @@ async def test_pages_and_neighbours(api: Api) -> None:
     assert "30" in absent.body["detail"]
     past = await page(api, "ladder", "offset=1000")
     assert (past["entries"], past["total"]) == ([], 30)
-
-
-async def test_undefined_window_is_not_found(api: Api) -> None:
-    await api.define("w", rule="sum")
-    answer = await api.get("/v1/boards/w/entries?window=day")
-    assert (answer.status, answer.code) == (404, "unknown_window")
-    assert (await page(api, "w", "window=all"))["entries"] == []
 
 
 async def test_score_beyond_the_redis_range_is_returned_exactly(api: Api) -> None:

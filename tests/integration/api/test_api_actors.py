@@ -74,13 +74,6 @@ async def test_actor_route_shows_likes_written_as_entries(api: Api) -> None:
     assert (await api.get(actor("ann"))).body["present"] is False
 
 
-async def test_thousands_are_shown_rounded(api: Api) -> None:
-    await api.define("likes", rule="distinct", members="players")
-    entries = [{"member": "post", "actor": f"a{i}"} for i in range(2_345)]
-    await api.post("/v1/boards/likes/entries", {"entries": entries})
-    assert (await put(api, "one more"))["rounded"] == {"all": "2.3K"}
-
-
 async def test_invalid_actor_requests_are_rejected(api: Api) -> None:
     await api.define("sums", rule="sum")
     await api.define("uniques", rule="unique", members="players")

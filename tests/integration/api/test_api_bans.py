@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from agent.replica.features import FEATURES
 from agent.replica.membership import pack_agent
 from agent.service import bans
 from agent.store.manual_clock import ManualClock
+from tests.integration.api.test_api_auth import call, token
 from tests.integration.fixtures.api_rig import Answer, Api, merge, page, row_of, running_api
 
 NOON_MS = 1_764_504_000_000  # 2025-11-30T12:00:00Z
@@ -218,15 +218,6 @@ async def test_requests_for_an_erased_member_are_rejected(api: Api) -> None:
         assert (refused.status, refused.code) == (410, "member_erased"), path
 
 
-def token(name: str, scopes: str, boards: str = "*") -> str:
-    digest = hashlib.sha256(name.encode()).hexdigest()
-    listed = ", ".join(f'"{scope}"' for scope in scopes.split())
-    return (
-        f'[[token]]\nname = "{name}"\nsha256 = "{digest}"\n'
-        f'scopes = [{listed}]\nboards = "{boards}"\n'
-    )
-
-
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def guarded(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api]:
     folder = tmp_path_factory.mktemp("guarded")
@@ -237,7 +228,7 @@ async def guarded(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api
     )
     async with running_api(folder, tokens_file="tokens.toml") as running:
         for board in ("season-1", "other"):
-            answer = await _as(
+            answer = await call(
                 running,
                 "boss",
                 "PUT",
@@ -246,10 +237,6 @@ async def guarded(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Api
             )
             assert answer.status == 200
         yield running
-
-
-async def _as(api: Api, who: str, method: str, path: str, body: object = None) -> Answer:
-    return await api.call(method, path, body, headers={"Authorization": f"Bearer {who}"})
 
 
 @pytest.mark.asyncio(loop_scope="module")
@@ -278,7 +265,7 @@ async def _as(api: Api, who: str, method: str, path: str, body: object = None) -
 async def test_scopes_and_boards(
     guarded: Api, who: str, method: str, path: str, status: int
 ) -> None:
-    answer = await _as(guarded, who, method, path)
+    answer = await call(guarded, who, method, path)
     assert answer.status == status, answer
     if status == 403:
         assert answer.code == "forbidden"
@@ -286,10 +273,10 @@ async def test_scopes_and_boards(
 
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_history_names_the_token(guarded: Api) -> None:
-    done = await _as(guarded, "referee", "PUT", "/v1/boards/season-1/bans/cheat", {"reason": "x"})
+    done = await call(guarded, "referee", "PUT", "/v1/boards/season-1/bans/cheat", {"reason": "x"})
     assert done.body["history"][0]["by"] == "referee"
-    await _as(guarded, "boss", "PUT", "/v1/boards/other/bans/cheat")
-    await _as(guarded, "boss", "PUT", "/v1/bans/cheat")
-    seen = (await _as(guarded, "referee", "GET", "/v1/bans")).body["bans"]
+    await call(guarded, "boss", "PUT", "/v1/boards/other/bans/cheat")
+    await call(guarded, "boss", "PUT", "/v1/bans/cheat")
+    seen = (await call(guarded, "referee", "GET", "/v1/bans")).body["bans"]
     its = {ban["board"] for ban in seen if ban["member"] == "cheat"}
     assert its == {"season-1", None}

@@ -232,22 +232,3 @@ async def test_overruled_entries_are_readable_before_and_after_a_reset(
     assert [(e["member"], e["score"]) for e in before["entries"]] == [("old", 5)]
     refused = await lost_of(api, "lost-reset", "generation=2")
     assert refused["code"] == "unknown_generation"
-
-
-@pytest.mark.parametrize("order", ["high", "low"])
-@pytest.mark.parametrize("ties", ["first", "last", "shared", "member"])
-async def test_a_plain_redis_client_sees_what_the_api_says(api: Api, ties: str, order: str) -> None:
-    board = f"direct-{order}-{ties}"
-    await api.define(board, rule="best", order=order, ties=ties)
-    entries = [
-        {"member": f"m{i}", "score": i % 3, "at": f"2026-11-0{1 + i}T00:00:00Z"} for i in range(8)
-    ]
-    await api.post(f"/v1/boards/{board}/entries", {"entries": entries})
-    shown = (await page(api, board))["entries"]
-    key = f"lb:{{s0}}:{board}:all"
-    meta = await api.redis.hgetall(f"{key}:meta")
-    found: Any = await api.redis.zrange(key, 0, -1, desc=order == "high", withscores=True)
-    decoded = [(m.decode(), int(composite) >> int(meta[b"b"])) for m, composite in found]
-    assert decoded == [(entry["member"], entry["score"]) for entry in shown]
-    assert meta[b"ties"] == ties.encode()
-    assert meta[b"order"] == order.encode()

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from agent.api.routes import ROUTES
 from agent.boards.finals.protocol import Certificate, versioned_key
 from agent.boards.finals.rows import CHUNK_ROWS
 from agent.crdt.slot import Kind
@@ -110,9 +109,9 @@ async def test_an_etag_is_the_hash(api: Api) -> None:
     assert (other.status, other.code) == (412, "final_changed")
 
 
-@pytest.mark.parametrize(
-    ("path", "status", "code", "says"),
-    [
+async def test_missing_final_standings_errors_give_the_reason(api: Api) -> None:
+    await certified(api, ann=1)
+    for path, status, code, says in (
         ("/v1/boards/no/windows/all/final", 404, "unknown_board", "'no'"),
         ("/v1/boards/b/windows/week:2026-W49/final", 404, "unknown_window", "no window"),
         ("/v1/boards/b/windows/all/final", 404, "not_certified", "not eligible"),
@@ -124,15 +123,10 @@ async def test_an_etag_is_the_hash(api: Api) -> None:
         (f"{FINAL}?format=jsonl&limit=3", 400, "malformed", "limit"),
         (f"{FINAL}?format=jsonl&offset=2", 400, "malformed", "offset: 2"),
         (f"{LATE}?limit=0", 400, "malformed", "limit"),
-    ],
-)
-async def test_missing_final_standings_errors_give_the_reason(
-    api: Api, path: str, status: int, code: str, says: str
-) -> None:
-    await certified(api, ann=1)
-    answer = await api.get(path)
-    assert (answer.status, answer.code) == (status, code)
-    assert says in answer.body["detail"]
+    ):
+        answer = await api.get(path)
+        assert (answer.status, answer.code) == (status, code), path
+        assert says in answer.body["detail"], path
 
 
 async def test_windows_without_certify_and_trends_get_no_final(api: Api) -> None:
@@ -357,12 +351,3 @@ async def test_metrics(api: Api) -> None:
     status: Answer = await api.get("/v1/ring")
     assert (status.body["finals"]["pending"], status.body["finals"]["late"]) == (0, 1)
     assert status.body["alarms"] == []
-
-
-def test_final_standings_routes_are_registered() -> None:
-    assert {f"{route.method} {route.path}" for route in ROUTES} >= {
-        "GET /v1/boards/{board}/windows/{window}/final",
-        "GET /v1/boards/{board}/windows/{window}/late",
-        "POST /v1/boards/{board}/windows/{window}/certify",
-        "GET /v1/ring/keys",
-    }

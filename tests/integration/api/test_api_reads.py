@@ -14,12 +14,11 @@ from typing import Any, cast
 import pytest
 
 from agent.api.page_cache import PageKey, TopPages
-from agent.entry import time_ms
-from agent.limits import TIME_MS_MAX
 from agent.region.consistency import Freshness
 from agent.region.overload import SAMPLES, Overload
 from agent.service.answers import PageAnswer
 from agent.store.manual_clock import ManualClock
+from tests.integration.fixtures.api_finals_rig import ms
 from tests.integration.fixtures.api_rig import Api, is_ready, running_api
 from tests.integration.fixtures.command_rig import Cli
 from tests.waiting import eventually
@@ -29,10 +28,6 @@ pytestmark = pytest.mark.virtual_time
 
 MONDAY = "2026-11-30T13:00:00Z"
 TUESDAY = "2026-12-01T13:00:00Z"
-
-
-def ms(text: str) -> int:
-    return time_ms(text, TIME_MS_MAX)
 
 
 @pytest.fixture

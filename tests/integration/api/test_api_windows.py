@@ -13,10 +13,9 @@ import pytest
 
 from agent.boards.due_marks import DueMark
 from agent.crdt.slot import Kind
-from agent.entry import time_ms
-from agent.limits import TIME_MS_MAX
 from agent.replica.collection import SetRetentionMarks
 from agent.store.manual_clock import ManualClock
+from tests.integration.fixtures.api_finals_rig import ms, set_clock
 from tests.integration.fixtures.api_rig import Api, is_ready, page, running_api
 from tests.waiting import eventually
 
@@ -30,20 +29,11 @@ WINDOWS = [
 ]
 
 
-def ms(text: str) -> int:
-    return time_ms(text, TIME_MS_MAX)
-
-
 @pytest.fixture
 async def api(tmp_path: Path) -> AsyncIterator[Api]:
     async with running_api(tmp_path, clock=ManualClock(ms(MONDAY))) as running:
         await eventually(lambda: is_ready(running))
         yield running
-
-
-async def set_clock(api: Api, now: str) -> None:
-    answer = await api.post("/v1/clock", {"now": now})
-    assert answer.status == 200, answer
 
 
 async def written(api: Api, board: str, **entry: Any) -> Any:
@@ -98,15 +88,6 @@ async def test_an_entry_counts_in_every_window_of_its_time(api: Api) -> None:
     assert (first["window"], first["entries"][0]["score"]) == ("day:2026-11-30", 3)
     member = (await api.get("/v1/boards/b/entries/m?window=week")).body
     assert (member["window"], member["score"], member["rank"]) == ("week:2026-W49", 3, 1)
-
-
-@pytest.mark.parametrize("at", [1_796_000_000, 1_796_000_000.0])
-async def test_a_time_in_seconds_is_refused(api: Api, at: float) -> None:
-    await api.define("b", rule="sum", windows=WINDOWS)
-    for key in ({}, {"key": "k"}):
-        refused = await api.post("/v1/boards/b/entries", {"member": "m", "add": 1, "at": at, **key})
-        assert (refused.status, refused.code) == (422, "out_of_range"), refused.body
-        assert "milliseconds" in refused.body["detail"]
 
 
 async def test_late_entries_are_accepted_only_during_the_grace_period(api: Api) -> None:

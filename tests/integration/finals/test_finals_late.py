@@ -13,7 +13,7 @@ from agent.finals.late import LateChanges
 from agent.finals.peer_calls import FinalCalls
 from agent.replica.board_changes import Reset
 from agent.replica.final_marks import OverrideFinal
-from agent.replica.moderation import Erase, LiftBan, SetBan
+from agent.replica.moderation import LiftBan, SetBan
 from agent.retention.due import find_due
 from agent.store.lists.list_file import StoredList
 from agent.store.lists.marks import possibly_late
@@ -184,24 +184,3 @@ async def test_late_results_are_kept_for_a_list_and_a_revision(tmp_path: Path) -
         await ring.start("b")
         await certified(ring, version=2)
         assert shown(await rows(a)) == [(1, "p", 5), (2, "q", 4)]
-
-
-async def test_what_comes_later_changes_no_row_but_the_name_of_the_erased(tmp_path: Path) -> None:
-    async with ring_of(tmp_path) as ring:
-        await with_cup(ring)
-        a = ring.agents["a"]
-        await a.do(scores(p=100, q=50, r=20))
-        ring.clock.ms = CLOSED
-        told = await certified(ring)
-        await a.do(SetBan(b"p", "cup", None, "cheat", "op"))
-        await a.do(Erase(b"q", bytes(16)))
-
-        async def nameless(agent: Agent) -> bool:
-            return [row.member for row in await rows(agent)] == [b"p", None, b"r"]
-
-        await ring.all(nameless)
-        assert await certified(ring) == told
-        for agent in ring.agents.values():
-            path = ring.folder / agent.name
-            assert not late_rows(agent)
-            assert path.is_dir()

@@ -7,13 +7,11 @@ from functools import partial
 import pytest
 
 from tests.integration.finals.test_review import approve, feeds_list
-from tests.integration.finals.test_revisions import (  # noqa: F401
+from tests.integration.finals.test_revisions import (
     CHAMPION,
     PLAYERS,
     REGIONS,
     descending,
-    finals,
-    game,
     league,
     results,
 )
@@ -25,7 +23,6 @@ from tests.integration.fixtures.regions_rig import at
 from tests.integration.fixtures.sharded_finals_rig import running_finals
 from tests.waiting import eventually
 
-# ruff: noqa: F811 -- the fixtures are imported
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 UNUSED = iter(members(1, 400)[len(PLAYERS) :])  # not of shard 0, which decides
 

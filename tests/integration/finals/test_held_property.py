@@ -13,12 +13,11 @@ from random import Random
 import pytest
 
 from tests.integration.finals.test_held_payments import enter_results, review_field
-from tests.integration.finals.test_revisions import REGIONS, finals  # noqa: F401
+from tests.integration.finals.test_revisions import REGIONS
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.regions_rig import at
 from tests.waiting import eventually
 
-# ruff: noqa: F811 -- the fixture is imported
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 BANDS = [{"name": "winner", "top": 1}, {"name": "podium", "top_percent": 90}]
 MEMBERS = 130  # of whom 117 win

@@ -7,7 +7,6 @@ import signal
 
 import pytest
 import pytest_asyncio
-from tallyring import AsyncClient
 
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members, process_at
@@ -25,12 +24,6 @@ BRONZE, SILVER, GOLD = "--tier=bronze,promote=1", "--tier=silver", "--tier=gold"
 async def finals(request):
     async with running_finals(["eu"], request.param) as running:
         yield running
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def game(finals):
-    async with AsyncClient(finals.ring["eu"].url, timeout_s=60) as client:
-        yield client
 
 
 @pytest.fixture

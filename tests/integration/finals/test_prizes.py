@@ -3,14 +3,13 @@
 from functools import partial
 
 import pytest
-import pytest_asyncio
-from tallyring import AsyncClient, NotRanked
+from tallyring import NotRanked
 
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at
-from tests.integration.fixtures.sharded_finals_rig import POLL_S, ranked, rows, running_finals
+from tests.integration.fixtures.sharded_finals_rig import POLL_S, ranked, rows
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -18,18 +17,6 @@ REGIONS = ("eu", "us")
 EVE, BOB, ANN, CY = (*members(0, 2), *members(1, 2))
 SCORES = {EVE: 900, ANN: 50, BOB: 40, CY: 30}
 BANDS = [{"name": "gold", "top": 1}, {"name": "podium", "top": 2}]
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=(1, 2), ids="{} shards".format)
-async def finals(request):
-    async with running_finals(REGIONS, request.param) as running:
-        yield running
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def game(finals):
-    async with AsyncClient(finals.ring["eu"].url, timeout_s=60) as client:
-        yield client
 
 
 def without(*names):

@@ -7,7 +7,7 @@ import pytest
 from tallyring import FinalChanged
 
 from tests.integration.finals.test_final_cases_split import before_a_split
-from tests.integration.finals.test_revisions import (  # noqa: F401
+from tests.integration.finals.test_revisions import (
     ANN,
     BOB,
     CHAMPION,
@@ -15,8 +15,6 @@ from tests.integration.finals.test_revisions import (  # noqa: F401
     PLAYERS,
     REGIONS,
     descending,
-    finals,
-    game,
     has_tiers,
     league,
     played,
@@ -28,7 +26,6 @@ from tests.integration.fixtures.final_cases_rig import payable
 from tests.integration.shards.test_split import split
 from tests.waiting import eventually
 
-# ruff: noqa: F811 -- the fixtures are imported
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 

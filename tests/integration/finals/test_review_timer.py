@@ -15,12 +15,10 @@ from tests.integration.finals.test_held_payments import (
     review_field,
 )
 from tests.integration.finals.test_review import approve, feeds_list
-from tests.integration.finals.test_revisions import (  # noqa: F401
+from tests.integration.finals.test_revisions import (
     CHAMPION,
     REGIONS,
     ban_ends,
-    finals,
-    game,
     league,
     results,
 )
@@ -32,7 +30,6 @@ from tests.integration.fixtures.regions_rig import at
 from tests.integration.fixtures.sharded_finals_rig import running_finals
 from tests.waiting import eventually
 
-# ruff: noqa: F811 -- the fixtures are imported
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 UNUSED = iter(members(1, 2_000)[400:])  # not of shard 0, which decides
 DAYS = [{"name": "day", "keep": "9d"}]

@@ -6,8 +6,7 @@ import sys
 from functools import partial
 
 import pytest
-import pytest_asyncio
-from tallyring import AsyncClient, FinalChanged, NotRanked
+from tallyring import FinalChanged, NotRanked
 from tallyring.redis import AsyncReader
 
 from cluster.commands.finals.export import verify
@@ -15,7 +14,7 @@ from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at
-from tests.integration.fixtures.sharded_finals_rig import POLL_S, running_finals
+from tests.integration.fixtures.sharded_finals_rig import POLL_S
 from tests.unit.documents import fences, page
 from tests.waiting import eventually
 
@@ -24,18 +23,6 @@ REGIONS = ("eu", "us")
 PLAYERS = members(1, 30)  # of one shard, so that they fill one division
 EVE, BOB, ANN, CY = (*members(0, 2), *members(1, 2))
 CHAMPION = [{"name": "champion", "top": 1}]
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=(1, 2), ids="{} shards".format)
-async def finals(request):
-    async with running_finals(REGIONS, request.param) as running:
-        yield running
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def game(finals):
-    async with AsyncClient(finals.ring["eu"].url, timeout_s=60) as client:
-        yield client
 
 
 def league(size=30, promote=10, **silver):

@@ -3,14 +3,13 @@
 from datetime import datetime
 
 import pytest
-import pytest_asyncio
 from tallyring import AsyncClient, Entry, TallyringError, WindowClosed
 from tallyring.redis import AsyncReader
 
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
-from tests.integration.fixtures.sharded_finals_rig import ranked, rows, running_finals
+from tests.integration.fixtures.sharded_finals_rig import ranked, rows
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -19,12 +18,6 @@ ANN, BOB, CY, DAN = (*members(0, 2), *members(1, 2))
 CUP, PREVIOUS = "season:cup", "previous:season:cup"
 FIRST, SECOND, THIRD = (f"{CUP}:2027-{day}" for day in ("03-20", "03-27", "04-03"))
 WEEKEND = f"{CUP},start=2027-03-20T00:00:00+01:00,every=7d,duration=2d,zone=Europe/Berlin,keep=9d"
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module", params=(1, 2), ids="{} shards".format)
-async def finals(request):
-    async with running_finals(REGIONS, request.param) as running:
-        yield running
 
 
 async def assert_selects(finals, board, name, window, scores):

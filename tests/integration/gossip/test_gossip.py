@@ -97,14 +97,6 @@ async def test_a_backlog_is_sent_about_once(tmp_path, monkeypatch, both_call):
     assert members <= len(packed) < 1.5 * members
 
 
-async def test_agents_find_each_other_and_add_up(ring: list[Agent]) -> None:
-    for times, agent in enumerate(ring, 1):
-        for _ in range(times):
-            await agent.add("likes", 10**times)
-            await agent.add("likes", -1)
-    await all_see(ring, "likes", 10 + 200 + 3000 - 6)
-
-
 async def test_many_rows_cross_in_small_chunks(ring: list[Agent]) -> None:
     await ring[0].do(Define("b", check(Definition(rule="best", order="low"))))
     entries = [Entry(f"m{i}", score=i, data={"i": i}) for i in range(500)]

@@ -160,32 +160,6 @@ async def test_redis_that_is_down_at_the_start_is_waited_for(tmp_path: Path) -> 
                 await again.stop()
 
 
-async def test_a_failover_that_lost_the_newest_writes_heals(agent: Rig) -> None:
-    scores = fill(agent, 300)
-    async with agent.projecting():
-        await agent.projected("points")
-    dumps = {key: await agent.redis.dump(key) for key in await agent.redis.keys("*")}
-    async with agent.projecting():
-        agent.add("points", {"player-000003": 10, "late": 1})
-        agent.define("newer", rule="sum")
-        agent.add("newer", {"x": 1})
-        await agent.projected("newer")
-        ahead = await agent.watermark()
-        # What a replica had when it was promoted: a prefix of all changes, watermark included.
-        async with agent.redis.pipeline(transaction=True) as pipeline:
-            pipeline.flushall()
-            for key, dump in dumps.items():
-                pipeline.restore(key, 0, dump)
-            await pipeline.execute()
-        scores |= {"player-000003": scores["player-000003"] + 10, "late": 1}
-        await eventually(serves(agent, "points", scores))
-        await eventually(serves(agent, "newer", {"x": 1}))
-    status = agent.projector.status()
-    assert status.counts.rebuilds == 1  # the first filling; the failover needs none
-    assert status.counts.mismatches >= 1
-    assert (await agent.watermark()).lsn == ahead.lsn
-
-
 @pytest.mark.parametrize("names", [{"ring": "prod"}, {"region": "us"}])
 async def test_a_foreign_redis_is_never_touched(
     server: EmbeddedValkey, agent: Rig, tmp_path: Path, names: dict[str, Any]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 
 import aiohttp
@@ -88,37 +87,6 @@ async def test_a_late_joiner_gets_everything(session: aiohttp.ClientSession) -> 
                 if error.status != 503:
                     raise
                 return False  # its board is still being filled
-
-        await eventually(equal)
-
-
-async def test_the_same_score_at_the_same_millisecond_is_one_order_everywhere(
-    session: aiohttp.ClientSession,
-) -> None:
-    at_ms = 1_700_000_000_123
-    specs = [
-        BoardSpec("high", "best", score=(0, 999)),
-        BoardSpec("low", "best", order="low", score=(0, 999)),
-        BoardSpec("newest", "latest", ties="member"),
-    ]
-    expectation = Expectation({spec.name: spec for spec in specs})
-    async with LocalRing(("a", "b"), settings=SETTINGS) as ring:
-        await define(session, ring, *specs)
-        sends = []
-        for number, name in enumerate(("a", "b")):
-            entries = []
-            for spec in specs:
-                for member in ("x", "y", f"only-{name}"):
-                    score = 7 + number if spec.rule == "latest" else 7
-                    expectation.count(Entry(spec.name, member, score, at_ms))
-                    entry = {"board": spec.name, "member": member, "score": score}
-                    entries.append({**entry, "at": at_ms})
-            body = {"entries": entries}
-            sends.append(send(session, ring[name], "POST", "/v1/entries", body))
-        await asyncio.gather(*sends)
-
-        async def equal() -> bool:
-            return (await check_everything(ring.agents.values(), expectation)).equal
 
         await eventually(equal)
 

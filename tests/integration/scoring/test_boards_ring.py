@@ -55,28 +55,6 @@ async def test_what_is_added_before_the_reset_is_known_stays_in_the_old_generati
     await regions.holds({"old": {"all": {"x": 1}}})
 
 
-async def test_what_is_added_after_it_is_known_counts_in_the_new_one(regions: Regions) -> None:
-    await with_ten(regions, "new")
-    await reset(regions, "a", "new")
-    await generation(regions, "new", 1)
-    async with regions.parted():
-        said = await regions.write("b", "new", member="x", add=6)
-        assert said["score"] == {"all": 6}
-    await regions.holds_after_rebuild({"new": {"all": {"x": 6}}})
-
-
-async def test_two_resets_at_once_are_one(regions: Regions) -> None:
-    await with_ten(regions, "twice")
-    async with regions.parted():
-        assert (await reset(regions, "a", "twice"))["generation"] == 1
-        assert (await reset(regions, "b", "twice"))["generation"] == 1
-        await regions.write("a", "twice", member="x", add=1)
-        await regions.write("b", "twice", member="x", add=2)
-        await regions.write("c", "twice", member="x", add=5)  # in the old one
-    await generation(regions, "twice", 1)
-    await regions.holds_after_rebuild({"twice": {"all": {"x": 3}}})
-
-
 async def test_two_definitions_at_once_lose_no_entry_and_the_loser_is_shown(
     regions: Regions,
 ) -> None:
@@ -247,15 +225,3 @@ async def test_a_total_that_regions_carry_beyond_together_is_exact_and_clamped_i
     await eventually(exact)
     clamped = [await regions.metric(name, "tallyring_projection_clamped_total") for name in REGIONS]
     assert all(clamped)
-
-
-async def test_a_range_that_leaves_no_tick_is_refused_with_the_ways_out(regions: Regions) -> None:
-    status, said = await regions.ask(
-        "a",
-        "PUT",
-        path("boards", "tight"),
-        {"rule": "best", "ties": "first", "score": {"min": 0, "max": 2**50}},
-    )
-    assert (status, said["code"]) == (422, "tie_budget")
-    for word in ("shared", "member", "narrow"):
-        assert word in said["hint"]

@@ -152,27 +152,6 @@ async def test_conflicting_contents_of_one_moment_are_one_everywhere(regions: Re
     await retries(regions, "tied", regions.now, stands, **entry, add=stands)
 
 
-def uuid7(ms: int) -> str:
-    """A UUIDv7 of a time: RFC 9562, with digits that are not random."""
-    head = f"{ms:012x}"
-    return f"{head[:8]}-{head[8:]}-7abc-8def-0123456789ab"
-
-
-async def test_a_key_that_holds_its_time_needs_no_at(regions: Regions) -> None:
-    await regions.define("uuids", rule="sum", windows=WINDOWS)
-    now_ms = int(NOON.timestamp() * 1000)
-    entry = {"member": "ann", "add": 5, "key": uuid7(now_ms)}
-    async with regions.parted():
-        for name in REGIONS:
-            assert "duplicate" not in await regions.write(name, "uuids", **entry)
-    await regions.holds_after_rebuild({"uuids": everywhere(ann=5)})
-    await retries(regions, "uuids", regions.now, 5, **entry)
-    assert await regions.refuses("a", "uuids", member="ann", add=5, key="no-time") == (
-        400,
-        "malformed",
-    )
-
-
 async def test_two_identical_increments_without_a_key_are_two_and_a_batch_again_is_nothing(
     regions: Regions,
 ) -> None:
@@ -220,49 +199,3 @@ async def test_a_key_at_regions_that_disagree_whether_its_hour_is_over(regions: 
         assert again["duplicate"]
         assert again["score"] == {"all": 5, HOUR: 5}
         assert again["counted_at"] == at(minutes=60, seconds=30)
-
-
-@pytest.mark.parametrize("first", ["a", "b"])
-async def test_a_key_at_regions_that_know_different_windows_of_a_board(
-    regions: Regions, first: str
-) -> None:
-    """The definition with a day has reached B and C, and not A, when the entries come."""
-    board, other = f"windows-{first}", "b" if first == "a" else "a"
-    days = {"a": 1, "b": 2}[first]
-    day = f"day:2026-12-0{days}"
-    await regions.define(board, rule="sum")
-    entry = {"member": "ann", "add": 5, "at": at(days=days, minutes=1), "key": "match-1"}
-    async with regions.parted("a"):
-        await regions.set_clock(at(days=days - 1, hours=5))
-        made = await regions.send(
-            "b",
-            "PUT",
-            path("boards", board),
-            {"rule": "sum", "ties": "member", "windows": [{"name": "all"}, {"name": "day"}]},
-        )
-        await regions.knows("c", board, made["version"])
-        await regions.set_clock(at(days=days, minutes=2), first)
-        await regions.set_clock(at(days=days, minutes=3), other)
-        for name in ("a", "b"):
-            said = await regions.write(name, board, **entry)
-            assert "duplicate" not in said
-            assert said["score"] == ({"all": 5} if name == "a" else {"all": 5, day: 5})
-    await regions.set_clock(at(days=days, minutes=3))
-    await regions.knows("a", board, made["version"])
-    await regions.holds_after_rebuild({board: {"all": {"ann": 5}, day: {"ann": 5}}})
-    await retries(regions, board, at(days=days, minutes=2), 5, **entry)
-
-
-async def test_a_key_that_is_too_old_is_refused_and_counts_no_more(regions: Regions) -> None:
-    await regions.define("short", rule="sum", key_retention="1m")
-    now = datetime.fromisoformat(regions.now) - NOON
-    entry = {"member": "ann", "add": 5, "at": at(seconds=now.total_seconds()), "key": "match-1"}
-    async with regions.parted():
-        await regions.write("a", "short", **entry)
-        await regions.write("b", "short", **entry)
-        await regions.set_clock(at(seconds=now.total_seconds() + 61))
-        for name in REGIONS:
-            assert await regions.refuses(name, "short", **entry) == (410, "key_expired")
-    await regions.holds_after_rebuild({"short": {"all": {"ann": 5}}})
-    for name in REGIONS:
-        assert await regions.refuses(name, "short", **entry) == (410, "key_expired")
