@@ -9,6 +9,7 @@ import sys
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+from bench.faulty_proxy import FaultyProxy
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 
@@ -21,7 +22,9 @@ def delay_links(ring: LocalRing) -> None:
     for pair, delay_s in DELAYS_S.items():
         for caller, callee in (pair, pair[::-1]):
             if caller in ring.agents and callee in ring.agents:
-                ring[callee].proxies[0].delay(delay_s, ring[caller].source)
+                proxy = ring[callee].proxy
+                assert isinstance(proxy, FaultyProxy)
+                proxy.delay(delay_s, ring[caller].source)
 
 
 async def start_agent_of(

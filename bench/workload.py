@@ -28,6 +28,7 @@ from agent.shards import shard_of
 from agent.store.journal import SUFFIX
 from agent.store.lock import DATABASE
 from bench import rank_servers, requests
+from bench.faulty_proxy import FaultyProxy
 from bench.figures import Aim, Figure
 from bench.filling import fill, state_in
 from bench.load import Clients, Driven, Load
@@ -199,7 +200,14 @@ async def start_ring(
         else:
             urls[name] = (await rig.valkey(name)).url
     folder = rig.folder / "ring"
-    ring = LocalRing(names, folder=folder, links=links, redis_urls=urls, settings=settings)
+    ring = LocalRing(
+        names,
+        folder=folder,
+        links=links,
+        proxy_type=FaultyProxy,
+        redis_urls=urls,
+        settings=settings,
+    )
     await enter_ring(rig, ring)
     await define(ring[names[0]], BOARD, definition)
     await drain(*ring.agents.values())

@@ -1,33 +1,28 @@
-"""A TCP proxy between two agents that can cut, delay and throttle their link.
+"""A TCP proxy between two agents that can cut their link.
 
 A fault test must prove that its fault happened. So during a partition (`cut`), the proxy still
 accepts each connection, counts its bytes and then resets it. A test can then assert that
 `traffic.refused_bytes` is not zero. One proxy is one link. It listens on its own address, relays
-every connection to `upstream`, and can be cut, healed, delayed and throttled while it runs.
+every connection to `upstream`, and can be cut and healed while it runs.
 """
 
 from __future__ import annotations
 
 import asyncio
 import fcntl
-import math
 import socket
 import struct
 import sys
 import termios
-from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum
 from types import TracebackType
 from typing import Any, Self, TypeAlias
 
 CHUNK_BYTES = 64 * 1024  # maximum size of one read or write
-HELD_BYTES_MAX = 4 * 1024 * 1024  # per connection and direction; bounds bandwidth x delay
-HELD_CHUNKS_MAX = 4096  # the same for a sender of tiny chunks
 ACCEPT_ITERATIONS = 5  # of the event loop, in which a new connection reaches its handler
-PIECE_S = 0.05  # duration of one throttled write; short, so that a new rate applies quickly
 
 End: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 """One side of a connection, as asyncio hands it out."""
@@ -48,92 +43,38 @@ class Traffic:
     failed_connections: int = 0  # the upstream did not accept
     refused_connections: int = 0  # attempts while the link was cut
     reset_connections: int = 0  # relayed ones that a cut ended
-    cut_transfers: int = 0  # of the reset ones, those that `cut_after` ended
     refused_bytes: int = 0  # read, or waiting to be read, and not forwarded because of a cut
     forwarded_up: int = 0
     forwarded_down: int = 0
-    forwarded_by_source: Counter[str] = field(default_factory=Counter, compare=False)  # both ways
 
-    def forward(self, direction: Direction, size: int, source: str) -> None:
-        """Count `size` forwarded bytes of a connection from the IP address `source`."""
-        self.forwarded_by_source[source] += size
+    def forward(self, direction: Direction, size: int) -> None:
+        """Count `size` forwarded bytes."""
         if direction is Direction.UP:
             self.forwarded_up += size
         else:
             self.forwarded_down += size
 
 
-@dataclass(slots=True)
-class Fuse:
-    """A pending connection reset, triggered after `size` more bytes."""
-
-    size: int  # bytes to go
-    direction: Direction | None
-
-
-class Bandwidth:
-    """The shared bandwidth of a link; each write reserves its time on it."""
-
-    def __init__(self, bytes_per_s: float | None = None) -> None:
-        self._bytes_per_s = bytes_per_s
-        self._free_at = dict.fromkeys(Direction, 0.0)
-
-    async def take(self, direction: Direction, size: int) -> int:
-        """Reserve time for up to `size` bytes; returns how many may pass."""
-        if self._bytes_per_s is None:
-            return size
-        size = min(size, max(1, int(self._bytes_per_s * PIECE_S)))
-        start = max(asyncio.get_running_loop().time(), self._free_at[direction])
-        self._free_at[direction] = start + size / self._bytes_per_s
-        await _sleep_until(self._free_at[direction])
-        return size
-
-
-class Conditions:
-    """Delay, bandwidth and cuts of a link, shared by all its connections."""
-
-    def __init__(self) -> None:
-        self.traffic = Traffic()
-        self.delay_s = 0.0
-        self.delays_s: dict[str, float] = {}  # by source, instead of `delay_s`
-        self.bandwidth = Bandwidth()
-        self.fuse: Fuse | None = None
-
-    async def admit(self, direction: Direction, size: int) -> tuple[int, bool]:
-        """Wait for bandwidth; returns (bytes that may pass, whether the link is cut)."""
-        size = await self.bandwidth.take(direction, size)
-        fuse = self.fuse
-        if fuse is None or fuse.direction not in {None, direction}:
-            return size, False
-        if fuse.size > size:
-            fuse.size -= size
-            return size, False
-        self.fuse = None
-        self.traffic.cut_transfers += 1
-        return fuse.size, True
-
-
 class Connection:
     """One relayed connection with its two directions."""
 
-    def __init__(self, link: Conditions, client: End, upstream: End, source: str) -> None:
-        self._traffic = link.traffic
+    def __init__(self, traffic: Traffic, client: End, upstream: End, source: str) -> None:
+        self.source = source
+        self._traffic = traffic
         self._writers = (client[1], upstream[1])
         self._lanes = (
-            _Lane(link, source, Direction.UP, client, upstream[1], self.sever),
-            _Lane(link, source, Direction.DOWN, upstream, client[1], self.sever),
+            Lane(traffic, Direction.UP, client, upstream[1]),
+            Lane(traffic, Direction.DOWN, upstream, client[1]),
         )
         self._tasks: list[asyncio.Task[None]] = []
         self._severed = False
 
-    async def run(self) -> None:
+    async def run(self, carry: Callable[[Connection, Lane], Coroutine[None, None, None]]) -> None:
         """Relay until both sides have ended, one side fails, or the connection is severed."""
         ended = False
         try:
             async with asyncio.TaskGroup() as group:
-                for lane in self._lanes:
-                    self._tasks.append(group.create_task(lane.receive()))
-                    self._tasks.append(group.create_task(lane.deliver()))
+                self._tasks = [group.create_task(carry(self, lane)) for lane in self._lanes]
             ended = not self._severed
         except* OSError:
             pass  # one side was reset or disconnected; the other is reset below
@@ -167,90 +108,56 @@ class Connection:
             task.cancel()
 
 
-class _Lane:
+class Lane:
     """One direction of one connection."""
 
     def __init__(
-        self,
-        link: Conditions,
-        client_address: str,
-        direction: Direction,
-        source: End,
-        sink: asyncio.StreamWriter,
-        sever: Callable[[], None],
+        self, traffic: Traffic, direction: Direction, source: End, sink: asyncio.StreamWriter
     ) -> None:
-        self._link = link
-        self._client_address = client_address
-        self._direction = direction
+        self.direction = direction
+        self.held_bytes = 0  # received and not known to be forwarded
+        self._traffic = traffic
         self._source, self._source_writer = source
         self._sink = sink
-        self._sever = sever
-        self._held: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(HELD_CHUNKS_MAX)
-        self._held_bytes = 0  # received and not known to be forwarded
-        self._writing = 0  # of these, given to the transport, which may not have sent them
-        self._room = asyncio.Event()
+        self._writing = 0  # of the held bytes, those that the transport may not have sent
         # drain() then waits until the kernel has every byte, which counts as forwarded.
         sink.transport.set_write_buffer_limits(high=0)
 
-    async def receive(self) -> None:
-        """Read chunks, and queue each with the time at which it is due."""
-        now = asyncio.get_running_loop().time
-        while True:
-            while self._held_bytes >= HELD_BYTES_MAX:
-                self._room.clear()
-                await self._room.wait()
-            data = await self._source.read(CHUNK_BYTES)
-            self._held_bytes += len(data)
-            delay_s = self._link.delays_s.get(self._client_address, self._link.delay_s)
-            await self._held.put((now() + delay_s, data))
-            if not data:
-                return
+    async def read(self) -> bytes:
+        """Receive the next chunk; empty at the end of the stream."""
+        data = await self._source.read(CHUNK_BYTES)
+        self.held_bytes += len(data)
+        return data
 
-    async def deliver(self) -> None:
-        """Write due chunks in order, as fast as the bandwidth allows."""
-        while True:
-            due, data = await self._held.get()
-            await _sleep_until(due)
-            if not data:
-                if not self._sink.is_closing():
-                    self._sink.write_eof()
-                return
-            rest = memoryview(data)
-            while rest:
-                size, is_last = await self._link.admit(self._direction, len(rest))
-                self._writing = size
-                if self._sink.is_closing():  # uvloop's write would raise RuntimeError
-                    raise ConnectionResetError
-                self._sink.write(rest[:size])
-                await self._sink.drain()
-                self._forwarded(size)
-                rest = rest[size:]
-                if is_last:
-                    self._sever()
-                    await asyncio.sleep(0)  # the cancellation arrives here
+    async def write(self, data: bytes) -> None:
+        """Forward bytes that were read."""
+        self._writing = len(data)
+        if self._sink.is_closing():  # uvloop's write would raise RuntimeError
+            raise ConnectionResetError
+        self._sink.write(data)
+        await self._sink.drain()
+        self._forwarded(len(data))
+
+    def end(self) -> None:
+        """Forward the end of the stream."""
+        if not self._sink.is_closing():
+            self._sink.write_eof()
 
     def refuse_held(self) -> None:
         """Count queued and unread bytes as refused, before the connection is reset."""
         self._forwarded(self._writing - self._sink.transport.get_write_buffer_size())
-        self._link.traffic.refused_bytes += self._held_bytes + unread_bytes(self._source_writer)
+        self._traffic.refused_bytes += self.held_bytes + unread_bytes(self._source_writer)
 
     async def refuse_rest(self) -> None:
         """Count the bytes that the stream had read ahead as refused."""
         with suppress(OSError):
             while data := await self._source.read(CHUNK_BYTES):
-                self._link.traffic.refused_bytes += len(data)
+                self._traffic.refused_bytes += len(data)
 
     def _forwarded(self, size: int) -> None:
-        self._link.traffic.forward(self._direction, size, self._client_address)
-        self._held_bytes -= size
+        self._traffic.forward(self.direction, size)
+        self.held_bytes -= size
         self._writing = 0
-        self._room.set()
-
-
-async def _sleep_until(due: float) -> None:
-    wait = due - asyncio.get_running_loop().time()
-    if wait > 0:
-        await asyncio.sleep(wait)
 
 
 def reset(writer: asyncio.StreamWriter) -> None:
@@ -280,7 +187,7 @@ Address: TypeAlias = tuple[str, int]
 
 
 class Proxy:
-    """One link to `upstream` that can be cut, healed, delayed and throttled.
+    """One link to `upstream` that can be cut and healed.
 
     The controls take effect at once and never block; they must be called in the loop that runs
     the proxy. The counters of a cut are complete when `open_connections` is 0. `upstream` may be
@@ -289,13 +196,13 @@ class Proxy:
 
     def __init__(self, upstream: Address, *, host: str = "127.0.0.1", port: int = 0) -> None:
         self.upstream = upstream
+        self.traffic = Traffic()
         self._listen: Address = (host, port)
         self._server: asyncio.Server | None = None
         self._handlers: set[asyncio.Task[Any]] = set()
-        self._connections: dict[Connection, str] = {}
+        self._connections: set[Connection] = set()
         self._is_cut = False
         self._cut_sources: frozenset[str] = frozenset()
-        self._conditions = Conditions()
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -343,11 +250,6 @@ class Proxy:
         return self._listen
 
     @property
-    def traffic(self) -> Traffic:
-        """The counters since this proxy was made."""
-        return self._conditions.traffic
-
-    @property
     def open_connections(self) -> int:
         """The number of connections currently being relayed, rejected or closed."""
         return len(self._handlers)
@@ -367,15 +269,12 @@ class Proxy:
             self._is_cut = True
         else:
             self._cut_sources |= frozenset(sources)
-        for connection, source in list(self._connections.items()):
-            if self._refuses(source):
+        for connection in list(self._connections):
+            if self._refuses(connection.source):
                 connection.sever()
 
     def heal(self, sources: Collection[str] | None = None) -> None:
-        """Relay new connections again, from these sources or (None) from all.
-
-        Delay, throttle and an armed `cut_after` stay.
-        """
+        """Relay new connections again, from these sources or (None) from all."""
         if sources is not None:
             self._cut_sources -= frozenset(sources)
             return
@@ -384,35 +283,6 @@ class Proxy:
 
     def _refuses(self, source: str) -> bool:
         return self._is_cut or source in self._cut_sources
-
-    def delay(self, seconds: float, source: str | None = None) -> None:
-        """Delay every chunk by this time in each direction; 0 ends the delay.
-
-        With `source`, this applies only to the client with that IP address.
-        """
-        if not (math.isfinite(seconds) and seconds >= 0):
-            raise ValueError(f"a delay is a time of 0 s or more, not {seconds!r}")
-        if source is None:
-            self._conditions.delay_s = seconds
-        else:
-            self._conditions.delays_s[source] = seconds
-
-    def throttle(self, bytes_per_s: float | None) -> None:
-        """Limit bytes per second in each direction, over all connections; None: no limit."""
-        if bytes_per_s is not None and not (math.isfinite(bytes_per_s) and bytes_per_s > 0):
-            raise ValueError(f"a throttle is a rate above 0 bytes/s, or None, not {bytes_per_s!r}")
-        self._conditions.bandwidth = Bandwidth(bytes_per_s)
-
-    def cut_after(self, size: int, direction: Direction | None = None) -> None:
-        """Reset one connection after `size` more forwarded bytes.
-
-        Only that one connection; the next is relayed again, so that a transfer can be resumed.
-        Bytes of all connections count, in one direction or (None) in both. A later call replaces
-        one that has not triggered yet; `traffic.cut_transfers` tells whether it has.
-        """
-        if size < 0:
-            raise ValueError(f"a transfer is cut after 0 bytes or more, not {size!r}")
-        self._conditions.fuse = Fuse(size, direction)
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
@@ -459,9 +329,15 @@ class Proxy:
             await self._refuse(reader, writer)
             return
         self.traffic.connections += 1
-        connection = Connection(self._conditions, (reader, writer), upstream, source)
-        self._connections[connection] = source
+        connection = Connection(self.traffic, (reader, writer), upstream, source)
+        self._connections.add(connection)
         try:
-            await connection.run()
+            await connection.run(self._carry)
         finally:
-            self._connections.pop(connection, None)
+            self._connections.discard(connection)
+
+    async def _carry(self, _connection: Connection, lane: Lane) -> None:
+        """Relay one direction of a connection until its stream ends."""
+        while data := await lane.read():
+            await lane.write(data)
+        lane.end()

@@ -57,7 +57,7 @@ class LocalRing:
     Args:
         names: the agents' names, which are their regions too.
         folder: where everything is kept; a temporary folder, removed at the end, by default.
-        links: put a proxy in front of each agent.
+        links: put a proxy of the class `proxy_type` in front of each agent.
         redis_urls: by name, a server to use instead of an embedded Valkey.
         settings: more settings for every agent: {"section": {"field": value}}.
         ports: by name, the preferred port, used if it is free or was reserved by `free_port`.
@@ -70,6 +70,7 @@ class LocalRing:
         *,
         folder: Path | None = None,
         links: bool = False,
+        proxy_type: type[Proxy] = Proxy,
         redis_urls: Mapping[str, str] | None = None,
         settings: Mapping[str, Mapping[str, Any]] | None = None,
         ports: Mapping[str, int] | None = None,
@@ -77,6 +78,7 @@ class LocalRing:
         self._own_folder = folder is None
         self.folder = folder or Path(tempfile.mkdtemp(prefix="tallyring-"))
         self._links = links
+        self._proxy_type = proxy_type
         self._redis_urls = dict(redis_urls or {})
         self._settings = dict(settings or {})
         self._ports = dict(ports or {})
@@ -130,7 +132,8 @@ class LocalRing:
         if self._links:
             first = free_port(count=self._shards)
             for shard in range(self._shards):
-                agent.proxies.append(Proxy(("127.0.0.1", agent.port + shard), port=first + shard))
+                upstream = "127.0.0.1", agent.port + shard
+                agent.proxies.append(self._proxy_type(upstream, port=first + shard))
                 await agent.proxies[-1].start()
         seeds = [other.advertise for other in self.agents.values()]
         agent.settings = self._settings_of(agent, seeds)

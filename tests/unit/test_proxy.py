@@ -1,4 +1,4 @@
-"""The proxy relays every byte, and its cuts, delays and limits really happen."""
+"""The proxy relays every byte, and its cuts and delays really happen."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from contextlib import asynccontextmanager
 import pytest
 import uvloop
 
-from cluster.local_ring.proxy import ACCEPT_ITERATIONS, HELD_BYTES_MAX, Direction, Proxy
+from bench.faulty_proxy import HELD_BYTES_MAX, FaultyProxy
+from cluster.local_ring.proxy import ACCEPT_ITERATIONS, Direction, Proxy
 from tests.waiting import eventually
 
 POLL_S = 0.002
 LONG_S = 3600.0  # a delay that no test waits for
 MEGABYTE = bytes(range(256)) * 4096
+both_proxies = pytest.mark.parametrize("kind", [Proxy, FaultyProxy])
 
 
 def unacknowledged(writer: asyncio.StreamWriter) -> int:
@@ -52,10 +54,10 @@ class Upstream:
 
 
 @asynccontextmanager
-async def link(upstream: Upstream) -> AsyncIterator[Proxy]:
+async def link(upstream: Upstream, kind: type[Proxy] = FaultyProxy) -> AsyncIterator[Proxy]:
     server = await asyncio.start_server(upstream.serve, "127.0.0.1", 0)
     try:
-        async with Proxy(server.sockets[0].getsockname()) as proxy:
+        async with kind(server.sockets[0].getsockname()) as proxy:
             yield proxy
     finally:
         server.close()
@@ -82,9 +84,10 @@ async def read_until_reset(reader: asyncio.StreamReader) -> bytes:
     pytest.fail("the connection ended with a goodbye, not with a reset")
 
 
-async def test_bytes_arrive_unchanged_both_ways_and_are_counted() -> None:
+@both_proxies
+async def test_bytes_arrive_unchanged_both_ways_and_are_counted(kind: type[Proxy]) -> None:
     upstream = Upstream(echo=True)
-    async with link(upstream) as proxy, dial(proxy) as (reader, writer):
+    async with link(upstream, kind) as proxy, dial(proxy) as (reader, writer):
         async with asyncio.TaskGroup() as group:
             group.create_task(writer.drain())
             writer.write(MEGABYTE)
@@ -96,9 +99,12 @@ async def test_bytes_arrive_unchanged_both_ways_and_are_counted() -> None:
         assert proxy.traffic.refused_bytes == proxy.traffic.refused_connections == 0
 
 
-async def test_an_end_of_stream_is_passed_on_and_leaves_the_other_direction_open() -> None:
+@both_proxies
+async def test_an_end_of_stream_is_passed_on_and_leaves_the_other_direction_open(
+    kind: type[Proxy],
+) -> None:
     upstream = Upstream(reply=b"late answer")
-    async with link(upstream) as proxy, dial(proxy) as (reader, writer):
+    async with link(upstream, kind) as proxy, dial(proxy) as (reader, writer):
         writer.write(b"question")
         writer.write_eof()
         assert await reader.read() == b"late answer"
@@ -107,9 +113,10 @@ async def test_an_end_of_stream_is_passed_on_and_leaves_the_other_direction_open
         assert proxy.traffic.reset_connections == 0
 
 
-async def test_a_client_that_vanishes_resets_the_upstream() -> None:
+@both_proxies
+async def test_a_client_that_vanishes_resets_the_upstream(kind: type[Proxy]) -> None:
     upstream = Upstream(reply=b"x")
-    async with link(upstream) as proxy:
+    async with link(upstream, kind) as proxy:
         async with dial(proxy) as (reader, writer):
             writer.write(b"hello")
             await reader.readexactly(1)
@@ -137,13 +144,13 @@ async def test_a_cut_resets_what_is_open_and_counts_what_was_under_way() -> None
 
 @pytest.mark.parametrize("size", [500_000, HELD_BYTES_MAX + 500_000])
 async def test_every_byte_of_a_cut_connection_is_either_forwarded_or_refused(size: int) -> None:
-    # In a throttled transfer, bytes are held, and what is more than that is unread in the kernel.
+    # Delayed bytes are held up to a limit, and the rest is unread in the kernel.
     upstream = Upstream()
     async with link(upstream) as proxy, dial(proxy) as (reader, writer):
-        await eventually(lambda: proxy.traffic.connections == 1)
-        proxy.throttle(1_000_000)
-        writer.write(bytes(size))
-        await eventually(lambda: proxy.traffic.forwarded_up > 0)
+        writer.write(bytes(1_000))
+        await eventually(lambda: upstream.received)
+        proxy.delay(LONG_S)
+        writer.write(bytes(size - 1_000))
         await eventually(lambda: unacknowledged(writer) == 0)
         proxy.cut()
         await read_until_reset(reader)
@@ -169,8 +176,9 @@ async def test_a_cut_refuses_new_connections_and_counts_what_they_sent() -> None
         assert upstream.received == b""
 
 
-async def test_a_healed_link_relays_again() -> None:
-    async with link(Upstream(echo=True)) as proxy:
+@both_proxies
+async def test_a_healed_link_relays_again(kind: type[Proxy]) -> None:
+    async with link(Upstream(echo=True), kind) as proxy:
         proxy.cut()
         async with dial(proxy) as (reader, _):
             await read_until_reset(reader)
@@ -181,9 +189,10 @@ async def test_a_healed_link_relays_again() -> None:
             assert await reader.readexactly(5) == b"again"
 
 
-async def test_a_cut_can_concern_some_sources_only() -> None:
+@both_proxies
+async def test_a_cut_can_concern_some_sources_only(kind: type[Proxy]) -> None:
     upstream = Upstream(echo=True)
-    async with link(upstream) as proxy:
+    async with link(upstream, kind) as proxy:
         ends = [
             await asyncio.open_connection(*proxy.address, local_addr=(source, 0))
             for source in ("127.0.0.21", "127.0.0.22")
@@ -239,22 +248,6 @@ async def test_a_lower_delay_does_not_reorder() -> None:
         assert upstream.received == b"first second"
 
 
-async def test_a_throttle_bounds_the_rate_over_all_connections() -> None:
-    rate, size = 200_000, 20_000
-    upstream = Upstream()
-    async with link(upstream) as proxy, dial(proxy) as (_, one), dial(proxy) as (_, two):
-        proxy.throttle(rate)
-        now = asyncio.get_running_loop().time
-        start = now()
-        one.write(bytes(size))
-        two.write(bytes(size))
-        await eventually(lambda: len(upstream.received) == 2 * size)
-        assert now() - start >= 2 * size / rate
-        proxy.throttle(None)
-        one.write(MEGABYTE)
-        await eventually(lambda: len(upstream.received) == 2 * size + len(MEGABYTE))
-
-
 async def test_a_transfer_is_cut_in_the_middle_once() -> None:
     size = 100_001
     async with link(Upstream(reply=MEGABYTE)) as proxy:
@@ -264,7 +257,7 @@ async def test_a_transfer_is_cut_in_the_middle_once() -> None:
             assert MEGABYTE[:size].startswith(await read_until_reset(reader))
         await eventually(lambda: proxy.open_connections == 0)
         assert proxy.traffic.forwarded_down == size
-        assert proxy.traffic.cut_transfers == proxy.traffic.reset_connections == 1
+        assert proxy.cut_transfers == proxy.traffic.reset_connections == 1
         assert proxy.traffic.refused_bytes > 0
         assert not proxy.is_cut
         async with dial(proxy) as (reader, writer):
@@ -282,7 +275,7 @@ async def test_a_cut_after_n_bytes_may_span_connections_and_directions() -> None
             writer.write(b"1234567")
             assert await read_until_reset(reader) == b""
         assert (proxy.traffic.forwarded_up, proxy.traffic.forwarded_down) == (10, 5)
-        assert proxy.traffic.cut_transfers == 1
+        assert proxy.cut_transfers == 1
 
 
 async def test_an_upstream_that_is_down_is_a_failure_and_not_a_refusal() -> None:
@@ -302,7 +295,6 @@ async def test_stop_ends_everything_and_start_takes_the_same_address() -> None:
     async with link(Upstream(echo=True)) as proxy, dial(proxy) as (reader, writer):
         address = proxy.address
         proxy.delay(LONG_S)
-        proxy.throttle(1)
         writer.write(MEGABYTE)
         await eventually(lambda: proxy.traffic.connections == 1)
         await proxy.stop()
@@ -313,7 +305,6 @@ async def test_stop_ends_everything_and_start_takes_the_same_address() -> None:
         with pytest.raises(ConnectionError):
             await asyncio.open_connection(*address)
         proxy.delay(0)
-        proxy.throttle(None)
         await proxy.start()
         assert proxy.address == address
         async with dial(proxy) as (new_reader, new_writer):
@@ -322,12 +313,15 @@ async def test_stop_ends_everything_and_start_takes_the_same_address() -> None:
 
 
 @pytest.mark.parametrize("is_reset", [False, True])
-async def test_stop_while_a_connection_closes_reports_no_error(is_reset: bool) -> None:
+@both_proxies
+async def test_stop_while_a_connection_closes_reports_no_error(
+    is_reset: bool, kind: type[Proxy]
+) -> None:
     """Closing takes several iterations of the loop, and `stop` may cancel it in any of them."""
     loop, errors = asyncio.get_running_loop(), []
     loop.set_exception_handler(lambda _, context: errors.append(context))
     for head_start in range(-ACCEPT_ITERATIONS, 15):
-        async with link(Upstream(echo=True)) as proxy, dial(proxy) as (reader, writer):
+        async with link(Upstream(echo=True), kind) as proxy, dial(proxy) as (reader, writer):
             writer.write(b"x")
             await reader.readexactly(1)
             await asyncio.gather(
@@ -369,18 +363,12 @@ async def test_a_slow_reader_holds_the_sender_back() -> None:
 @pytest.mark.parametrize("seconds", [-1.0, float("nan"), float("inf")])
 def test_a_delay_must_be_a_time(seconds: float) -> None:
     with pytest.raises(ValueError, match="a delay is a time"):
-        Proxy(("127.0.0.1", 1)).delay(seconds)
-
-
-@pytest.mark.parametrize("rate", [0.0, -1.0, float("nan")])
-def test_a_throttle_must_be_a_rate(rate: float) -> None:
-    with pytest.raises(ValueError, match="a throttle is a rate"):
-        Proxy(("127.0.0.1", 1)).throttle(rate)
+        FaultyProxy(("127.0.0.1", 1)).delay(seconds)
 
 
 def test_a_transfer_cannot_be_cut_before_it_begins() -> None:
     with pytest.raises(ValueError, match="a transfer is cut"):
-        Proxy(("127.0.0.1", 1)).cut_after(-1)
+        FaultyProxy(("127.0.0.1", 1)).cut_after(-1)
 
 
 def test_a_proxy_has_no_address_before_its_start() -> None:

@@ -20,9 +20,9 @@ from agent.ranks.views import View
 from agent.region.overload import SAMPLES, Overload, Reads
 from agent.service.admin.rank_alarms import rank_alarms
 from agent.store.committer import Committer
+from bench.faulty_proxy import FaultyProxy
 from cluster.local_ring.agent import free_port
 from cluster.local_ring.board_spec import BoardSpec
-from cluster.local_ring.proxy import Proxy
 from cluster.local_ring.ring import LocalRing
 from tests.alarms import alarms_at, following_advice
 from tests.integration.fixtures.api_rig import Answer, Api, running_api
@@ -159,7 +159,7 @@ async def test_readers_relieve_an_overloaded_agent(session, tmp_path, monkeypatc
     boards = [BoardSpec(f"board-{number}", "sum") for number in range(40)]
     async with (
         valkey(tmp_path) as server,
-        Proxy(("127.0.0.1", server.port)) as link,
+        FaultyProxy(("127.0.0.1", server.port)) as link,
         LocalRing(
             ["eu"], redis_urls={"eu": f"redis://127.0.0.1:{link.address[1]}/0?max_connections=1"}
         ) as ring,

@@ -19,9 +19,10 @@ from redis import Redis
 from tallyring import AsyncClient, Entry, TooStale, Unreachable
 
 from bench import process_faults
+from bench.faulty_proxy import FaultyProxy
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.board_spec import BoardSpec
-from cluster.local_ring.proxy import Direction, Proxy
+from cluster.local_ring.proxy import Direction
 from cluster.local_ring.ring import LocalRing
 from tests.waiting import eventually
 
@@ -45,7 +46,7 @@ with Client(sys.argv[4:], outbox=sys.argv[3]) as game:
 class Links:
     """Two regions, and a client's link to each."""
 
-    def __init__(self, ring: LocalRing, eu: Proxy, us: Proxy) -> None:
+    def __init__(self, ring: LocalRing, eu: FaultyProxy, us: FaultyProxy) -> None:
         self.ring, self.eu, self.us = ring, eu, us
         self.urls = [f"http://127.0.0.1:{proxy.address[1]}" for proxy in (eu, us)]
 
@@ -66,7 +67,7 @@ async def links() -> AsyncIterator[Links]:
         ring = await stack.enter_async_context(LocalRing(("eu", "us"), settings=SETTINGS))
         await ring.define([BoardSpec("b", "sum", ties="member")])
         eu, us = [
-            await stack.enter_async_context(Proxy(("127.0.0.1", agent.port)))
+            await stack.enter_async_context(FaultyProxy(("127.0.0.1", agent.port)))
             for agent in ring.agents.values()
         ]
         yield Links(ring, eu, us)
@@ -96,8 +97,8 @@ async def test_regions_die_and_answers_are_lost(links: Links, tmp_path: Path) ->
             writers.create_task(play(game, writer))
         while not seen["duplicate"]:  # counted, and the answer did not arrive
             links.eu.cut_after(1, Direction.DOWN)
-            lost = links.eu.traffic.cut_transfers
-            await eventually(lambda: links.eu.traffic.cut_transfers > lost)  # noqa: B023
+            lost = links.eu.cut_transfers
+            await eventually(lambda: links.eu.cut_transfers > lost)  # noqa: B023
         links.ring.kill("eu")
         by_us = links.us.traffic.forwarded_down
         await eventually(lambda: links.us.traffic.forwarded_down > by_us + 10_000)

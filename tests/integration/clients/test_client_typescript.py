@@ -7,9 +7,10 @@ from datetime import UTC, datetime
 
 import pytest
 
+from bench.faulty_proxy import FaultyProxy
 from cluster.commands.operations.certificate_authority import create_authority, issue
 from cluster.local_ring.agent import free_port
-from cluster.local_ring.proxy import Direction, Proxy
+from cluster.local_ring.proxy import Direction
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.node_rig import needs_node, node
 from tests.unit.client_types import BUILT, first_line
@@ -23,15 +24,15 @@ ANSWERS_BYTES = 2_000  # some answers arrive, and the next one is lost
 async def test_its_own_tests_pass_while_answers_are_lost() -> None:
     async with (
         LocalRing(("eu", "us")) as ring,
-        Proxy(("127.0.0.1", ring["eu"].port)) as link,
+        FaultyProxy(("127.0.0.1", ring["eu"].port)) as link,
         asyncio.TaskGroup() as group,
     ):
 
         async def lose_answers() -> None:
             while True:
-                lost = link.traffic.cut_transfers
+                lost = link.cut_transfers
                 link.cut_after(ANSWERS_BYTES, Direction.DOWN)
-                await eventually(lambda: link.traffic.cut_transfers > lost)  # noqa: B023
+                await eventually(lambda: link.cut_transfers > lost)  # noqa: B023
 
         losing = group.create_task(lose_answers())
         ports = ring["eu"].port, ring["us"].port, link.address[1], free_port()

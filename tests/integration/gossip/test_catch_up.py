@@ -13,6 +13,7 @@ from agent.replica.exchange import Boot, Chunk, Sender
 from agent.replica.operation import Merged
 from agent.replica.received import Merge
 from agent.replica.ring_changes import Fence
+from bench.faulty_proxy import FaultyProxy
 from cluster.commands.ring.tables import verdict, whole_ring
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.console_rig import CHROMIUM, QUIET
@@ -39,7 +40,9 @@ async def test_a_chunk_that_waited_while_its_sender_was_fenced_is_ignored(tmp_pa
 @pytest.mark.skipif(CHROMIUM is None, reason="needs Chromium")
 async def test_a_backlog_is_read_from_one_peer_and_survives_its_death():
     async with (
-        LocalRing(("eu", "us", "ap"), links=True, settings=SETTINGS) as ring,
+        LocalRing(
+            ("eu", "us", "ap"), links=True, proxy_type=FaultyProxy, settings=SETTINGS
+        ) as ring,
         aiohttp.ClientSession(raise_for_status=True) as session,
         async_playwright() as playwright,
     ):
