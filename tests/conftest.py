@@ -6,6 +6,7 @@ import gc
 import socket
 from collections import defaultdict
 from contextlib import closing
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -71,6 +72,7 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "real_time: overrides the module's `virtual_time`")
 
 
+@cache
 def _module(path):
     return path.relative_to(TESTS).as_posix()
 

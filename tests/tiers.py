@@ -2,6 +2,7 @@
 
 import re
 import tomllib
+from functools import cache
 from pathlib import Path, PurePosixPath
 
 TESTS = Path(__file__).parent
@@ -11,6 +12,7 @@ QUICK, BUDGET_S, LONG = _tiers["quick"], _tiers["budget"], _tiers["long"]
 QUICK_TEST_S_MAX = 60  # with its fixtures; several times the slowest test, for a busy machine
 
 
+@cache
 def is_quick(module):
     return any(PurePosixPath(module).is_relative_to(path) for path in QUICK)
 

@@ -13,7 +13,7 @@ import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from functools import wraps
+from functools import cache, wraps
 from random import Random
 
 from redis.asyncio import Redis
@@ -156,14 +156,21 @@ def use_virtual_time(monkeypatch, seed):
     return loop
 
 
+@cache
+def _modules_with_clock(_module_count):
+    """`time` itself, and the modules that import the name, such as aiohttp's pool."""
+    return [
+        each for each in [*sys.modules.values()] if "monotonic" in getattr(each, "__dict__", ())
+    ]
+
+
 def _replace_clocks(monkeypatch, loop):
     epoch_ns = time.time_ns() - round(loop.time() * 1e9)
     for constructor in (Cutoff.__init__, Incidents.__init__):
         defaults = [loop.time if d is time.monotonic else d for d in constructor.__defaults__]
         monkeypatch.setattr(constructor, "__defaults__", tuple(defaults))
-    # Besides `time` itself, these are the modules that import the name, such as aiohttp's pool.
-    for module in [*sys.modules.values()]:
-        if getattr(module, "__dict__", {}).get("monotonic") is REAL_CLOCK:
+    for module in _modules_with_clock(len(sys.modules)):
+        if module.monotonic is REAL_CLOCK:
             monkeypatch.setattr(module, "monotonic", loop.time)
     monkeypatch.setattr(time, "time_ns", lambda: epoch_ns + round(loop.time() * 1e9))
     monkeypatch.setattr(pace, "SCAN_REST_TIMES", 0)  # it would multiply each delay within a scan

@@ -9,6 +9,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
+from functools import cache
 from itertools import chain, cycle, islice
 from statistics import fmean
 
@@ -365,11 +366,17 @@ def _backup_listings(load: Workload, shards: int) -> int:
     return round(shards * each_shard + shard_0)
 
 
+@cache
+def _mean_listings(pieces: int) -> float:
+    """The mean number of requests that list a chain while it grows to this length."""
+    return fmean(math.ceil(count / LISTING_KEYS) for count in range(1, pieces + 1))
+
+
 def _continuous_listings(shards: int) -> int:
     """Per day, if no shard is idle and each starts one chain per day."""
     pieces = DAY_S // UPLOAD_S
     full_chain = math.ceil(pieces / LISTING_KEYS)
-    growing_chain = fmean(math.ceil(count / LISTING_KEYS) for count in range(1, pieces + 1))
+    growing_chain = _mean_listings(pieces)
     checks = CHECKS_PER_DAY * (1 + growing_chain)  # the full copy's folder, and the chain
     retained_chains = PIECES_MS // DAY_MS * full_chain + growing_chain
     hourly_checks = 24 * (3 + retained_chains)

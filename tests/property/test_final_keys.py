@@ -1,5 +1,6 @@
 """Converted ranks break ties by name, regardless of which names were erased and when."""
 
+from functools import cached_property
 from random import Random
 
 import msgpack
@@ -43,11 +44,12 @@ class OldRing:
             chunk += trailer + len(trailer).to_bytes(4) + b"origins1"
         return OldRows(chunk, self.cells)
 
+    @cached_property
     def merged(self):
         return [*merged_rows(self.version, self.order, self.read)[1]]
 
     def erase(self, true_rank, *, records):
-        merged = self.merged()
+        merged = self.merged
         row = next(row for row in merged if row.part.rank == true_rank)
         shards = [each.part.shard for each in merged[: row.rank - 1]]
         ahead = [shards.count(shard) for shard in range(len(self.copies))]
@@ -57,6 +59,7 @@ class OldRing:
             self.cells[row.member_digest] = [(slot, value)]
         rows, number = self.copies[row.part.shard], ahead[row.part.shard]
         rows[number] = rows[number][0].erased(), rows[number][1]
+        del self.merged
 
     def split(self):
         shards = len(self.copies)
@@ -65,6 +68,7 @@ class OldRing:
             for number, (row, origins) in enumerate(rows):
                 new = shard if row.member is None else shard_of(row.member, 2 * shards)
                 self.copies[new].append((row, {**origins, shards: number}))
+        vars(self).pop("merged", None)
 
 
 @pytest.mark.parametrize("lost", [0, 0.3])
@@ -82,7 +86,7 @@ def test_every_rank_is_right_or_marked_uncertain(seed, lost):
             ring.split()
         else:
             ring.erase(rng.choice(rows).rank, records=rng.random() >= lost)
-        merged = ring.merged()
+        merged = ring.merged
         assert [row.rank for row in merged] == [row.rank for row in rows]
         for row in merged:
             _, true_rank, is_uncertain = row.part
@@ -99,7 +103,7 @@ def test_erasure_moves_nobody_in_a_tie_with_lost_positions(seed):
     rng.shuffle(rows)
     for row in rows[:8]:
         ring.erase(row.rank, records=False)
-    before = [row.part.rank for row in ring.merged()]
+    before = [row.part.rank for row in ring.merged]
     for row in rows[8:]:
         ring.erase(row.rank, records=True)
-        assert [row.part.rank for row in ring.merged()] == before
+        assert [row.part.rank for row in ring.merged] == before

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable
 from itertools import product
 from operator import itemgetter
@@ -109,9 +110,11 @@ def test_every_rank_of_a_staircase_is_within_1_percent(count, gain):
 def test_ties_of_100_members_are_estimated(joined, estimated_min):
     """`joined` members have entered at the top since the samples were taken."""
     rows = [(n // 100, shard_of(b"m%d" % n, 16)) for n in range(100_000)]
-    shards = [[row for row in rows[joined:] if row[1] == shard] for shard in range(16)]
+    shards = [[] for _ in range(16)]
+    for row in rows[joined:]:
+        shards[row[1]].append(row)
     histogram, local_ranks, estimated = histogram_of(shards, shared=False), [0] * 16, 0
-    sizes = sizes_of([[row for row in rows if row[1] == shard] for shard in range(16)])
+    sizes = Counter(shard for _, shard in rows)
     for rank, (key, shard) in enumerate(rows, 1):
         local_ranks[shard] += 1
         if rank % 7 == 0 and (
@@ -124,9 +127,9 @@ def test_ties_of_100_members_are_estimated(joined, estimated_min):
 
 def spread(keys, count):
     """Sorted rows by shard, for keys in ascending order."""
-    drawn, shards = Random(3), [[] for _ in range(count)]
-    for key in keys:
-        drawn.choice(shards).append((key,))
+    rows, shards = [*zip(keys)], [[] for _ in range(count)]
+    for row, byte in zip(rows, Random(3).randbytes(len(rows)), strict=True):
+        shards[byte % count].append(row)
     return shards
 
 

@@ -10,7 +10,8 @@ from cluster.commands.transfer.merged_guests import MergedGuests
 
 
 def merged_guests(get):
-    return MergedGuests(SimpleNamespace(get=get), "b", 0, Definition(rule="sum"))
+    api = SimpleNamespace(pages=lambda *path, **query: [get(*path, **query)])
+    return MergedGuests(api, "b", 0, Definition(rule="sum"))
 
 
 @pytest.mark.parametrize(

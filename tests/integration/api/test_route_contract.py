@@ -162,7 +162,7 @@ async def observe(folder, shards):
     return lines
 
 
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, pytest.param(4, marks=pytest.mark.slow)])
 async def test_routes_match_the_recorded_contract(tmp_path, shards):
     assert await observe(tmp_path, shards) == RECORD.read_text().splitlines()
 

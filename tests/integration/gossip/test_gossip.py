@@ -112,6 +112,11 @@ async def test_many_rows_cross_in_small_chunks(ring: list[Agent]) -> None:
     ]
     assert len(found[0]) == 500
     assert found[0] == found[1] == found[2]
+    for agent in ring:  # the times follow the vector
+        assert set(agent.queue.state.times) >= {"a", "b", "c"} - {agent.name}
+        as_of = agent.queue.state.as_of(2**62)
+        assert set(as_of) == {"a", "b", "c"}
+        assert None not in as_of.values()
 
 
 async def test_cancellation_wins_over_a_request_that_fails_during_a_merge(monkeypatch):
@@ -149,16 +154,6 @@ async def test_a_peer_that_answers_is_reached_while_this_agent_stores_nothing(
         )
 
     await eventually(reached)
-
-
-async def test_times_follow_the_vector(ring: list[Agent]) -> None:
-    await ring[0].add("x", 1)
-    await idle()
-    assert all(set(a.queue.state.times) >= {"a", "b", "c"} - {a.name} for a in ring)
-    for agent in ring:
-        as_of = agent.queue.state.as_of(2**62)
-        assert set(as_of) == {"a", "b", "c"}
-        assert None not in as_of.values()
 
 
 async def test_a_restarted_agent_goes_on_where_it_was(tmp_path: Path) -> None:
