@@ -5,10 +5,15 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from cluster.cli import main
+from cluster.local_ring.ring import SHARDS
 from tests.integration.fixtures.regions_rig import at, path, three_regions
 from tests.unit.loaded_modules import OF_FILES, SLOW, commands_of, loaded_by
 from tests.waiting import eventually
+
+pytestmark = pytest.mark.skipif(SHARDS > 1, reason="its command lines are those for one shard")
 
 LONG_RUNNING = {
     "agent",

@@ -21,7 +21,7 @@ CHECK_S = 0.5  # even in virtual time, each second costs many rounds of gossip
 @pytest.fixture
 async def ring(tmp_path, monkeypatch):
     monkeypatch.setattr(removed_data, "CHECK_S", CHECK_S)
-    monkeypatch.setattr("agent.retention.cutoff.GRID_MIN_S", 1)
+    monkeypatch.setattr("agent.retention.vacuum.DELAY_S", CHECK_S)
     async with ring_of(tmp_path, ("a", "b")) as ring:
         await ring.agents["b"].do(entry("ann"))
         await ring.idle()

@@ -16,6 +16,7 @@ from agent.replica.entries import Write
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.gossip_rig import now_ms, running
+from tests.integration.fixtures.local_ring_rig import members
 from tests.virtual_time import idle
 from tests.waiting import eventually
 
@@ -91,7 +92,8 @@ async def test_without_another_region_it_is_stored_and_said_not_to_be_confirmed(
             assert answer["hint"]
         assert await value(session, ring["a"], "x") == 51
         part = "/v1/counters?ack=replicated&partial=true"
-        status, answer = await post(session, ring["a"], part, {"y": 1, "z": 0.5})
+        valid, invalid = members(0, 2, ring["a"].shards)  # each shard has its own outcome
+        status, answer = await post(session, ring["a"], part, {valid: 1, invalid: 0.5})
         assert (status, answer["code"]) == (504, "not_replicated")
         assert [refused["index"] for refused in answer["errors"]] == [1]
         ring.heal()

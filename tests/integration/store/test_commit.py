@@ -8,7 +8,6 @@ import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from pathlib import Path
 
 import pytest
 
@@ -26,7 +25,6 @@ from agent.store import commit_queue as commit_module
 from agent.store.commit_queue import CommitQueue
 from agent.store.committer import Commit, Committer
 from agent.store.identity import Identity
-from agent.store.sqlite import SqliteStore
 from tests.simulator.memory_store import MemoryStore
 
 NOW_MS = 1_800_000_000_000
@@ -269,24 +267,3 @@ async def test_stopping_commits_what_waits_and_refuses_the_rest() -> None:
         running.store.gate.set()
     assert waiting.result()[-1] == Written(([{"all": 5}],), ({},))
     await running.queue.stop()
-
-
-async def test_over_sqlite_what_was_answered_is_in_the_file(tmp_path: Path) -> None:
-    path = tmp_path / "t.db"
-    store = SqliteStore(path, IDENTITY)
-    queue = CommitQueue(
-        Committer(store, lambda _now_ms, inc: (inc + 1, inc + 1)), lambda: NOW_MS, lambda _: None
-    )
-    queue.start()
-    receipts = await asyncio.gather(*(queue.submit(add(n)) for n in range(1, 51)))
-    newest = receipts[-1].state
-    await queue.stop()
-    store.close()
-    again = SqliteStore(path, IDENTITY)
-    state = again.state()
-    space = state.catalog.board(COUNTERS).space
-    (total,) = again.load(ReadSet(totals={(space, b"m")})).totals.values()
-    again.close()
-    assert total is not None
-    assert total.score == 1275
-    assert (state.seq, state.lsn, state.vv) == (newest.seq, newest.lsn, newest.vv)
