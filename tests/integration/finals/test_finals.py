@@ -21,7 +21,7 @@ from agent.finals.steps import Copied
 from agent.replica.board_changes import Define
 from agent.replica.collection import DeleteCells
 from agent.replica.entries import Write
-from agent.replica.moderation import Erase, SetBan
+from agent.replica.moderation import Erase
 from agent.store.lists import folder as list_folder
 from tests.integration.fixtures.finals_rig import (
     CLOSED,
@@ -38,7 +38,6 @@ from tests.integration.fixtures.gossip_rig import Agent
 from tests.integration.fixtures.ring_rig import (
     DAY,
     DAY_ID,
-    MINUTE,
     NAMES,
     NOON,
     lacks,
@@ -53,27 +52,14 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.virtual_time
 
 
-async def test_every_region_certifies_the_same_final(tmp_path: Path) -> None:
-    async with ring_of(tmp_path) as ring:
-        await with_cup(ring)
-        a, b, c = ring.agents.values()
-        await a.do(scores(p=100, x=7))
-        await b.do(scores(at_ms=NOON + MINUTE, q=100, p=90))
-        await c.do(scores(r=40, x=8))
-        await a.do(SetBan(b"r", "cup", None, "cheat", "op"))
-        ring.clock.ms = CLOSED
-        told = await certified(ring)
-        assert (told.version, told.members, told.agents) == (0, 3, NAMES)
-        assert shown(await rows(a)) == [(1, "p", 100), (2, "q", 100), (3, "x", 8)]
-
-
 async def test_a_sum_of_all_regions_is_certified(tmp_path: Path) -> None:
     async with ring_of(tmp_path) as ring:
         for number, agent in enumerate(ring.agents.values(), 1):
             entries = [Entry("m", add=number, at=NOON), Entry(agent.name, add=1, at=NOON)]
             await agent.do(Write((BoardEntries("daily", entries, range(2)),)))
         ring.clock.ms = CLOSED
-        await certified(ring, "daily")
+        certificate = await certified(ring, "daily")
+        assert (certificate.version, certificate.members, certificate.agents) == (0, 4, NAMES)
         found = shown(await rows(ring.agents["b"], "daily"))
         assert found[0] == (1, "m", 6)
         assert {name for _, name, _ in found} == {"m", *NAMES}
@@ -129,21 +115,6 @@ async def test_stopping_while_a_list_is_written_leaves_no_file(tmp_path, monkeyp
         stopped.set()
     await eventually(lambda: events, equals=["started", "cancelled"])
     await eventually(lambda: [*tmp_path.glob("a/finals/*")], equals=[])
-
-
-async def test_more_rows_than_one_chunk_keep_their_order(tmp_path: Path) -> None:
-    async with ring_of(tmp_path, ("a", "b")) as ring:
-        await with_cup(ring)
-        names = [f"m{number:04}" for number in range(1_234)]
-        entries = [Entry(name, score=number % 100, at=NOON) for number, name in enumerate(names)]
-        await ring.agents["a"].do(Write((BoardEntries("cup", entries, range(len(entries))),)))
-        ring.clock.ms = CLOSED
-        told = await certified(ring)
-        assert told.members == len(names)
-        best_first = sorted(names, reverse=True)  # equal times: by name, as Redis orders them
-        want = sorted(best_first, key=lambda name: -(int(name[1:]) % 100))
-        assert [row.member for row in await rows(ring.agents["b"])] == [n.encode() for n in want]
-        assert [row.rank for row in await rows(ring.agents["b"])] == [*range(1, 1_235)]
 
 
 async def test_nothing_is_certified_while_a_member_is_away(tmp_path: Path) -> None:

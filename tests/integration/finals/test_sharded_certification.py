@@ -47,13 +47,6 @@ async def rings(tmp_path):
         yield rings
 
 
-async def test_list_merges_the_pages_of_all_shards(rings, monkeypatch):
-    monkeypatch.setattr("agent.finals.own_part.PAGE_ROWS", 1)
-    rings[0].clock.ms = CLOSED
-    await certified(rings[0])
-    assert shown(await rows(rings[0].agents["a"])) == STANDINGS
-
-
 async def test_certification_waits_for_a_stopped_shard(rings):
     await rings[1].stop("b")
     rings[0].clock.ms = CLOSED

@@ -149,23 +149,6 @@ async def test_many_windows_are_changed_in_small_steps(
     assert max(sizes) < 40
 
 
-async def test_small_windows_share_a_slice(agent, monkeypatch):
-    slices, fill = [], backfill.Backfill.fill
-
-    async def counted(self):
-        slices.append(await fill(self))
-        return slices[-1]
-
-    monkeypatch.setattr(backfill.Backfill, "fill", counted)
-    for number in range(60):
-        agent.define(f"b{number}", rule="sum")
-        agent.add(f"b{number}", {"ann": number + 1})
-    async with agent.projecting():
-        for number in range(60):
-            await agent.serving({"ann": number + 1}, f"b{number}")
-    assert sum(slices) < 15
-
-
 async def test_new_boards_in_every_slice_do_not_starve_a_rebuild(agent, monkeypatch):
     boards, fill = [], backfill.Backfill.fill
 

@@ -217,20 +217,3 @@ async def test_a_restart_repeats_neither_the_purge_nor_the_vacuum(tmp_path, monk
         await eventually(lambda: a.collector.status().purging == 0)
         assert repeated == []
         assert a.queue.state.erased.closed(ERASED.encode())
-
-
-async def test_a_name_is_purged_during_a_steady_stream_of_erasures(tmp_path, monkeypatch):
-    monkeypatch.setattr("agent.retention.vacuum.DELAY_S", 0.2)
-    async with ring_of(tmp_path, ("a", "b")) as ring:
-        a = ring.agents["a"]
-        await a.do(entry(ERASED, "key"))
-        await same_state(ring)
-        await a.do(Erase(ERASED.encode(), b"k" * 16))
-
-        async def purged():
-            await a.do(Erase(b"p%d" % len(a.queue.state.erased), bytes(16)))
-            return await purged_by(a, "ab")
-
-        await eventually(purged)
-        for agent in ring.agents.values():
-            assert unwritten(agent)

@@ -15,7 +15,7 @@ from cluster.local_ring.ring import SHARDS, LocalRing
 from tests.alarms import alarms_of, following_advice
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.gossip_rig import running
-from tests.integration.fixtures.local_ring_rig import all_met, refused_start
+from tests.integration.fixtures.local_ring_rig import all_met
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
 from tests.waiting import eventually
 
@@ -311,21 +311,3 @@ async def test_tzdata_alarm_clears_when_the_peer_restarts_with_the_same_rules(in
         await eventually(partial(peer.total, "x"), equals=3)
         assert "tzdata_differs" not in (await read()).names | alarms_of(peer.services).names
         await ring.stop("a")
-
-
-async def test_changing_the_shard_count_without_a_split_changes_no_data():
-    async with stopped_agents("a") as regions:
-        ring = regions.ring
-        await regions.start("a")
-        await regions.define("b", rule="sum")
-        await ring.stop("a")
-
-        def files():
-            return {
-                file: file.is_file() and file.read_bytes() for file in ring["a"].data_dir.rglob("*")
-            }
-
-        before = files()
-        ring.change("a", "ring", "shards", 2)
-        assert "tallyring ring split" in await refused_start(ring, "a")
-        assert files() == before

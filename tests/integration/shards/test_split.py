@@ -164,10 +164,17 @@ async def test_no_scores_are_hidden_by_another_number_of_shards(
             async with session.post(counter, json={"by": by}) as response:
                 return int((await response.json())["value"])
 
+        def files() -> dict[Path, bytes | bool]:
+            return {
+                file: file.is_file() and file.read_bytes() for file in agent.data_dir.rglob("*")
+            }
+
         assert await add(1) == 1
         await ring.stop("eu")
+        before = files()
         set_shards(2)
         assert "run 'tallyring ring split'" in await refused_start(ring, "eu")
+        assert files() == before
         line = ("ring", "split", "--config", str(agent.config))
         set_shards(4)  # too many at once
         assert "twice the current number" in (await Cli().call(*line)).output
