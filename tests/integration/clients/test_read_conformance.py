@@ -6,6 +6,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
+from math import inf
 from random import Random
 from types import SimpleNamespace
 
@@ -25,6 +26,7 @@ from tallyring.redis import AsyncReader, Reader
 
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.barrier import settled
+from tests.oracles.scores import Rules, ranked
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -58,15 +60,7 @@ TABLES = {
 
 
 def ranking(results, order, ties):
-    sign = 1 if order == "low" else -1
-    time_sign = {"first": 1, "last": -1}.get(ties, 0)
-    names = sorted(results, key=str.encode, reverse=order == "high")
-    names.sort(key=lambda name: (sign * results[name][0], time_sign * results[name][1]))
-    scores = [results[name][0] for name in names]
-    return [
-        (1 + (scores.index(score) if ties == "shared" else position), name, score)
-        for position, (name, score) in enumerate(zip(names, scores, strict=True))
-    ]
+    return [line[:3] for line in ranked(Rules("latest", order, ties), results, tie_max=inf)]
 
 
 def rows(entries):

@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 from collections import Counter
+from math import inf
 from random import Random
 from urllib.parse import quote
 
@@ -17,6 +18,7 @@ from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.regions_rig import at
 from tests.integration.fixtures.sharded_finals_rig import POLL_S, running_finals
 from tests.oracles.rewards import expected_rewards
+from tests.oracles.scores import Rules, ranked
 from tests.unit.documents import fences, page
 from tests.waiting import eventually
 
@@ -39,23 +41,15 @@ def fields(row):
 
 def oracle(definition, entries, totals=None):
     """The certified rows of a board on which each member has one entry."""
-    low, ties = definition.get("order") == "low", definition.get("ties", "member")
-    sign = 0 if ties in ("shared", "member") else 1 if (ties == "last") != low else -1
-    ordered = sorted(
-        entries,
-        key=lambda entry: (entry["add"], sign * entry.get("minute", 0), entry["member"]),
-        reverse=not low,
-    )
-    ranks, first = {}, {}
-    for position, entry in enumerate(ordered, 1):
-        best = first.setdefault(entry["add"], position)
-        ranks[entry["member"]] = best if ties == "shared" else position
+    rules = Rules("sum", definition.get("order", "high"), definition.get("ties", "member"))
+    standings = {each["member"]: (each["add"], 60_000 * each.get("minute", 0)) for each in entries}
+    lines = ranked(rules, standings, tie_max=inf)
+    ranks = {line.member: line.rank for line in lines}
     groups = {entry["member"]: entry.get("groups", {}) for entry in entries}
     rewards = expected_rewards(definition, ranks, groups, totals)
     return [
-        {"rank": ranks[name], "member": name, "score": entry["add"], **rewards[name]}
-        for entry in ordered
-        if (name := entry["member"])
+        {"rank": line.rank, "member": line.member, "score": line.score, **rewards[line.member]}
+        for line in lines
     ]
 
 

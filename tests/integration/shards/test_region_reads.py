@@ -4,6 +4,7 @@ import os
 import signal
 import time
 from contextlib import AsyncExitStack, contextmanager
+from math import inf
 from random import Random
 
 import aiohttp
@@ -18,6 +19,7 @@ from bench import rank_servers
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.local_ring_rig import SETTINGS, ask, members, process_at, send
 from tests.integration.shards.test_shards import SHARDS
+from tests.oracles.scores import Rules, ranked
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -72,14 +74,8 @@ def rows(entries):
 
 
 def expected_rows(scores, times, ties, order):
-    sign, age = 1 if order == "low" else -1, {"first": 1, "last": -1}.get(ties, 0)
-    names = sorted(scores, reverse=order == "high")
-    names.sort(key=lambda name: (sign * scores[name], age * times[name]))
-    ordered = [scores[name] for name in names]
-    return [
-        (1 + (ordered.index(scores[name]) if ties == "shared" else index), name, scores[name])
-        for index, name in enumerate(names)
-    ]
+    standings = {name: (score, times[name]) for name, score in scores.items()}
+    return [line[:3] for line in ranked(Rules("sum", order, ties), standings, tie_max=inf)]
 
 
 async def test_profiles_are_read_from_the_hash_of_every_shard(region):
