@@ -248,12 +248,7 @@ async def test_two_processes_of_one_name_do_not_fight(
                 await second.in_phase(Phase.FOLLOWING)
                 await first.in_phase(Phase.WAITING)
                 assert "stop one of the two" in first.projector.status().error
-                batches = second.projector.status().counts.batches
-
-                async def further() -> bool:
-                    return second.projector.status().counts.batches > batches + 5
-
-                await eventually(further)
+                await second.moving(6)
                 assert first.projector.status().counts.take_overs == 0
                 assert second.projector.status().counts.mismatches == 0
                 assert (await first.redis.hget(META, "tenure")) is not None

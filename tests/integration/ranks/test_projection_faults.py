@@ -55,12 +55,7 @@ async def test_a_board_that_redis_lost_is_filled_anew(agent: Rig, lost: list[str
         await agent.serving(scores)
         counts = agent.projector.status().counts
         assert (counts.lost, counts.rebuilds) == (1, 1)
-        batches = counts.batches
-
-        async def further() -> bool:
-            return agent.projector.status().counts.batches > batches + 5
-
-        await eventually(further)
+        await agent.moving(6)
         assert agent.projector.status().counts.lost == 1  # an empty board has no set: not lost
 
 
@@ -162,12 +157,7 @@ async def test_a_running_agent_keeps_its_identity_marker(agent: Rig, tmp_path: P
     mine = (agent.committer.state.log, 1)
     async with agent.projecting():
         await agent.projected("points")
-        batches = agent.projector.status().counts.batches
-
-        async def further() -> bool:
-            return agent.projector.status().counts.batches > batches + 5
-
-        await eventually(further)
+        await agent.moving(6)
         assert await read_identity_marker(agent.client, "eu-1") == (0xABC, 12)  # not overwritten
         await agent.redis.flushall()
 
@@ -186,11 +176,7 @@ async def test_a_running_agent_keeps_its_identity_marker(agent: Rig, tmp_path: P
             await eventually(too)
         async with rig(tmp_path / "us", url, region="us", agent="us-1") as other:
             async with other.projecting():
-
-                async def refused() -> bool:
-                    return other.projector.status().phase == Phase.REFUSED
-
-                await eventually(refused)
+                await other.in_phase(Phase.REFUSED)
             assert await read_identity_marker(agent.client, "us-1") is None
     for broken in ("", "abc", "xyz:1", "abc:y"):
         await agent.redis.set(key, broken)

@@ -6,7 +6,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -73,17 +73,6 @@ class Reader:
                     task.cancel()
 
 
-def serves(agent: Rig, board: str, scores: dict[str, int]) -> Callable[[], Awaitable[bool]]:
-    return lambda: agent.serves(board, scores)
-
-
-def phase_is(agent: Rig, phase: Phase) -> Callable[[], Awaitable[bool]]:
-    async def check() -> bool:
-        return agent.projector.status().phase == phase
-
-    return check
-
-
 async def test_flush_at_any_time_heals_and_no_half_board_is_served(agent: Rig) -> None:
     scores = fill(agent)
     agent.add("counters", {"visits": 3})
@@ -92,17 +81,12 @@ async def test_flush_at_any_time_heals_and_no_half_board_is_served(agent: Rig) -
         await agent.projected("points")
         async with reader.reading():
             for flushes in range(1, 9):
-                batches = agent.projector.status().counts.batches + 3 * flushes
-
-                async def so_far(batches: int = batches) -> bool:
-                    return agent.projector.status().counts.batches >= batches
-
-                await eventually(so_far)  # at another point of the rebuild each time
+                await agent.moving(3 * flushes)  # at another point of the rebuild each time
                 await agent.redis.flushall()
                 agent.add("points", {"player-000001": 1})
                 scores["player-000001"] += 1
-            await eventually(serves(agent, "points", scores))
-            await eventually(serves(agent, "counters", {"visits": 3}))
+            await agent.serving(scores)
+            await agent.serving({"visits": 3}, "counters")
     assert reader.served
     assert reader.refused
     assert reader.codes == {"rebuilding"}
@@ -134,7 +118,7 @@ async def test_restart_with_empty_memory_heals(
             os.kill(server.pid, signal.SIGKILL)
             agent.add("points", {"player-000002": 5})
             scores["player-000002"] += 5
-            await eventually(serves(agent, "points", scores))
+            await agent.serving(scores)
     assert server.restarts == 1
     assert "rank_store_down" in reader.codes
     assert agent.projector.status().counts.failures
@@ -147,7 +131,7 @@ async def test_redis_that_is_down_at_the_start_is_waited_for(tmp_path: Path) -> 
     async with rig(tmp_path / "eu", server.url) as agent:
         scores = fill(agent, 200)
         async with agent.projecting():
-            await eventually(phase_is(agent, Phase.DOWN))
+            await agent.in_phase(Phase.DOWN)
             assert agent.projector.status().error
             with pytest.raises(Unavailable) as refused:
                 await agent.page("points")
@@ -155,7 +139,7 @@ async def test_redis_that_is_down_at_the_start_is_waited_for(tmp_path: Path) -> 
             again = EmbeddedValkey(tmp_path / "redis", server.port)
             await again.start()
             try:
-                await eventually(serves(agent, "points", scores))
+                await agent.serving(scores)
             finally:
                 await again.stop()
 
@@ -171,7 +155,7 @@ async def test_a_foreign_redis_is_never_touched(
         fill(other, 10)
         before = await agent.redis.hgetall(KEYS.watermark)
         async with other.projecting():
-            await eventually(phase_is(other, Phase.REFUSED))
+            await other.in_phase(Phase.REFUSED)
             error = other.projector.status().error
             assert repr(next(iter(names.values()))) in error
             assert "'demo'" in error
@@ -182,7 +166,7 @@ async def test_a_foreign_redis_is_never_touched(
             assert await agent.serves("points", scores)
             # Once it is free it is taken.
             await agent.redis.flushall()
-            await eventually(phase_is(other, Phase.FOLLOWING))
+            await other.in_phase(Phase.FOLLOWING)
             await other.projected("points")
 
 
@@ -214,7 +198,7 @@ async def test_a_big_rebuild_while_writes_arrive_equals_sqlite(agent: Rig) -> No
     scores = fill(agent, 20_000)
     agent.define("small", rule="best")
     async with agent.projecting():
-        await eventually(phase_is(agent, Phase.REBUILDING))
+        await agent.in_phase(Phase.REBUILDING)
         step = 0
         while agent.projector.status().phase == Phase.REBUILDING:
             step += 1

@@ -75,11 +75,7 @@ async def test_what_fits_is_served_and_the_rest_says_why(agent: Rig, policy, mon
         await eventually(settled)
         assert projector.memory.evicts == (policy != "noeviction")
         before = projector.status().counts
-
-        async def later() -> bool:
-            return projector.status().counts.batches >= before.batches + LOOKS
-
-        await eventually(later)
+        await agent.moving(LOOKS)
         assert work(projector.status().counts) - work(before) <= 3 * BOARDS * MEMBERS
         assert projector.status().counts.rebuilds == before.rebuilds
         if projector.memory.evicts:

@@ -6,6 +6,7 @@ from agent.boards.finals.protocol import PASSING_KINDS
 from agent.crdt.space import MARKS_SPACE
 from tests.integration.fixtures.finals_rig import CLOSED, certified, scores, with_cup
 from tests.integration.fixtures.ring_rig import DAY, ring_of
+from tests.integration.retention.test_erasures_audit import findings
 
 pytestmark = pytest.mark.virtual_time
 
@@ -13,13 +14,6 @@ pytestmark = pytest.mark.virtual_time
 async def passing_marks(agent):
     rows = await agent.async_store.read(lambda snapshot: [*snapshot.rows_in(MARKS_SPACE)])
     return [row for row in rows if row.slot[0] in PASSING_KINDS]
-
-
-async def findings(agent, peer):
-    walk, pages = agent.cell_scrubber.walk(agent.peers.link_of(peer.name)), []
-    while not walk.done:
-        pages.append(await walk.step())
-    return [*filter(None, pages)]
 
 
 async def test_marks_that_only_one_agent_has_deleted_yet_are_no_difference(tmp_path, monkeypatch):
@@ -40,4 +34,4 @@ async def test_marks_that_only_one_agent_has_deleted_yet_are_no_difference(tmp_p
         await ring.idle()
         assert not await passing_marks(a)
         assert await passing_marks(b)
-        assert (await findings(a, b), await findings(b, a)) == ([], [])
+        assert (await findings(a, "b"), await findings(b, "a")) == ([], [])

@@ -25,6 +25,7 @@ from tests.alarms import following_advice
 from tests.integration.fixtures.file_damage import cells, edit, sums
 from tests.integration.fixtures.gossip_rig import Agent, running
 from tests.integration.fixtures.operator_rig import DAY_S, alarm_reader, correct, skip_time
+from tests.integration.retention.test_erasures_audit import findings
 from tests.virtual_time import idle
 from tests.waiting import eventually
 
@@ -366,7 +367,7 @@ async def test_a_pass_finds_what_the_peer_lacks(tmp_path: Path) -> None:
         edit(path, "DELETE FROM cells WHERE member = x'6d31' AND substr(slot, 1, 1) = x'2b'")
         edit(path, "UPDATE cells SET minor = minor + 1 WHERE member = x'6d32'")
         edit(file_of(tmp_path, "eu"), "DELETE FROM cells WHERE member = x'6d33'")
-        (page,) = await _walk(eu, "us")
+        (page,) = await findings(eu, "us")
         assert {pair.here.member for pair in page.lacking_there if pair.here} == {b"m1"}
         assert {pair.key[1] for pair in page.damaged_there} == {b"m2"}
         assert {pair.there.member for pair in page.lacking if pair.there} == {b"m3"}
@@ -424,15 +425,6 @@ async def test_hostile_calls_are_refused_and_change_nothing(tmp_path: Path) -> N
                 await eu.ranges._call(link, body, 1)
         assert await eu.ranges.offer(link, []) == 0
         assert cells(file_of(tmp_path, "us")) == before
-
-
-async def _walk(agent: Agent, peer: str) -> list[Findings]:
-    walk = agent.cell_scrubber.walk(agent.peers.link_of(peer))
-    found = []
-    while not walk.done:
-        if page := await walk.step():
-            found.append(page)
-    return found
 
 
 async def test_slow_pass_counts_a_small_space_as_many_cells(tmp_path, monkeypatch) -> None:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from datetime import datetime
+from functools import partial
 
 import pytest
 
@@ -33,7 +32,6 @@ class Life:
         self.start = datetime.fromisoformat(regions.now)
         self.at = regions.now
         self.hour = f"hour:{self.start:%Y-%m-%dT%H}"
-        self.traces: list[str] = []
 
     def later(self, **how_much: float) -> str:
         """A time after the start of the test."""
@@ -101,8 +99,9 @@ class Life:
     async def gone(self) -> None:
         """Wait until no region has anything of what was to go, in its file and in its Redis."""
         for name in self.regions.running:
-            for holds in (self._confirmed, self._collected, self._no_facts, self._no_traces):
-                await until(holds, name, lambda: self.traces)
+            for holds in (self._confirmed, self._collected, self._no_facts):
+                await eventually(partial(holds, name), HOLDS_S)
+            await eventually(partial(self.regions.traces_of, name, self.erased), HOLDS_S, equals=[])
             await self._refused(name)
 
     async def _confirmed(self, name: str) -> bool:
@@ -119,10 +118,6 @@ class Life:
 
     async def _no_facts(self, name: str) -> bool:
         return (await self.regions.records(name))[name] == 0
-
-    async def _no_traces(self, name: str) -> bool:
-        self.traces = await self.regions.traces_of(name, self.erased)
-        return not self.traces
 
     async def _refused(self, name: str) -> None:
         """What is over takes nothing more, and the unlike and the erased actor stay so."""
@@ -148,17 +143,6 @@ def _seconds(hours: float = 0, minutes: float = 0) -> float:
     return hours * 3_600 + minutes * 60
 
 
-async def until(
-    holds: Callable[[str], Awaitable[bool]], name: str, seen: Callable[[], object] = lambda: ""
-) -> None:
-    """Wait for a condition of one region; a failure tells what was seen."""
-    try:
-        async with asyncio.timeout(HOLDS_S):
-            await eventually(lambda: holds(name))
-    except TimeoutError:
-        raise AssertionError(f"region {name}: {holds.__name__} did not come: {seen()}") from None
-
-
 @pytest.mark.parametrize("off", [True, False], ids=["off", "cut-off"])
 async def test_what_died_while_a_region_was_away(regions: Regions, off: bool) -> None:
     life = Life(regions, "off" if off else "cut")
@@ -179,17 +163,10 @@ async def test_what_died_while_a_region_was_away(regions: Regions, off: bool) ->
             return regions.closed_by(name, life.points, life.at) == {"a", "b"}
 
         for name in ("a", "b"):  # all that is over is closed; of keys that others may still send
-            await until(closed, name)  # nothing is forgotten while C is away
+            await eventually(partial(closed, name), HOLDS_S)  # nothing is forgotten while C is away
         kept = {name: count - 2 for name, count in before.items()}  # two were of the erased name
-
-        seen: dict[str, int] = {}
-
-        async def keeps(name: str) -> bool:
-            seen.update(await regions.records(name))
-            return seen[name] == kept[name]
-
         for name in ("a", "b"):
-            await until(keeps, name, lambda: f"{seen}, not {kept}")
+            await eventually(partial(regions.records, name), HOLDS_S, equals={name: kept[name]})
         new = {"member": "ann", "add": 1, "at": life.later(hours=2), "key": "k2"}
         await regions.write("a", life.points, **new)
         await regions.holds({life.points: {"all": {"ann": 4}}}, "a", "b")

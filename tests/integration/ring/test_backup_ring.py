@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -57,11 +58,7 @@ async def shown_by(
 ) -> None:
     """As `show`, for some agents."""
     for name in names:
-
-        async def equal(name: str = name) -> bool:
-            return await scores(session, ring[name]) == want
-
-        await eventually(equal)
+        await eventually(partial(scores, session, ring[name]), equals=want)
 
 
 async def test_60_of_100_are_restored_and_10_more_make_110(

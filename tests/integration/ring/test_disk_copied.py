@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import aiohttp
 
 from cluster.local_ring.agent import LocalAgent
@@ -57,11 +59,7 @@ async def test_a_copy_is_refused_while_the_original_is_alive(
             assert "data_dir" in said or "stop the other one" in said
         assert not done.refused
         for name in "ab":
-
-            async def exact(name: str = name) -> bool:
-                return await scores(session, ring[name]) == {"m": done.total}
-
-            await eventually(exact)
+            await eventually(partial(scores, session, ring[name]), equals={"m": done.total})
 
 
 async def test_a_copy_that_is_refused_again_and_again_stops_no_writes(
@@ -122,11 +120,7 @@ async def test_a_copy_that_was_cut_off_gives_way_and_what_it_took_counts(
         assert not after.refused
         total = first.total + apart.total + after.total
         for agent in everybody:
-
-            async def exact(agent: LocalAgent = agent) -> bool:
-                return await scores(session, agent) == {"m": total}
-
-            await eventually(exact)
+            await eventually(partial(scores, session, agent), equals={"m": total})
         await shown(session, ring, copy)
 
         async def has_nothing_to_send() -> bool:

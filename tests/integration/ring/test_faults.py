@@ -219,21 +219,12 @@ async def test_a_read_only_disk_is_refused_at_the_start_and_nothing_is_lost(
             said = (await refused_start(ring, "a")).lower()
             assert "read-only" in said or "readonly" in said
             assert str(data) in said
-            await show_at(session, ring, "b", {"m": 5})
+            await eventually(partial(scores, session, ring["b"]), equals={"m": 5})
             remount(data, "rw")
             await ring.start("a")
             await add(session, ring["a"], "m", 1)
             await show(session, ring, {"m": 6})
             await ring.stop("a")
-
-
-async def show_at(
-    session: aiohttp.ClientSession, ring: LocalRing, name: str, want: dict[str, int]
-) -> None:
-    async def equal() -> bool:
-        return await scores(session, ring[name]) == want
-
-    await eventually(equal)
 
 
 async def test_a_corrupted_page_is_never_served_and_an_empty_folder_brings_all_back(
@@ -342,11 +333,7 @@ async def test_a_clock_a_day_ahead_does_not_win_latest_boards_for_a_day(
 
         async def all_show(score: int) -> None:
             for name in ring.agents:
-
-                async def shown(name: str = name) -> bool:
-                    return await scores(session, ring[name], "n") == {"m": score}
-
-                await eventually(shown)
+                await eventually(partial(scores, session, ring[name], "n"), equals={"m": score})
 
         await all_show(1)
         await send(session, ring["b"], "POST", path, {"member": "m", "score": 2})

@@ -75,11 +75,7 @@ async def test_an_agent_joins_while_a_member_is_down(session: aiohttp.ClientSess
         await ring.start("c")
         await serves(session, new, "b")
         await add(session, new, "m", 100)
-
-        async def counts() -> bool:
-            return await scores(session, new) == {"m": 111}
-
-        await eventually(counts)
+        await eventually(partial(scores, session, new), equals={"m": 111})
         me = (await ring_of(session, new))["identity"]
         assert (me["complete"], me["unread"]) == (False, ["b"])
         shown = await send(session, new, "GET", "/v1/counters/x")
@@ -112,11 +108,7 @@ async def test_an_agent_leaves_under_continuous_writes_and_nothing_is_lost(
         if "a" in done.refused:
             assert done.refused["a"]["code"] == "leaving"
         for agent in stay:
-
-            async def exact(name: str = agent.name) -> bool:
-                return await scores(session, ring[name]) == {"m": done.total}
-
-            await eventually(exact)
+            await eventually(partial(scores, session, agent), equals={"m": done.total})
             gone = await member_of(session, agent, "a")
             assert gone is not None
             assert gone["status"] == "removed"
@@ -215,18 +207,10 @@ async def test_a_removed_agent_stays_counted_and_changes_nothing_when_it_returns
                 with Redis.from_url(agent.redis_url) as server:
                     await asyncio.to_thread(server.flushall)
             for agent in stay:
-
-                async def rebuilt(name: str = agent.name) -> bool:
-                    return await scores(session, ring[name]) == {"m": 111}
-
-                await eventually(rebuilt)
+                await eventually(partial(scores, session, agent), equals={"m": 111})
             await add(session, ring["c"], "m", 1_000)
             for agent in stay:
-
-                async def goes_on(name: str = agent.name) -> bool:
-                    return await scores(session, ring[name]) == {"m": 1_111}
-
-                await eventually(goes_on)
+                await eventually(partial(scores, session, agent), equals={"m": 1_111})
         assert set(seen) == {"a", "c"}
         kept = await member_of(session, ring["c"], "b")
         assert kept is not None
@@ -372,11 +356,7 @@ async def test_the_secret_is_rotated_under_writes_with_one_member_down(
             await eventually(goes_on)
         assert not done.refused
         for name in "ab":
-
-            async def exact(name: str = name) -> bool:
-                return await scores(session, ring[name]) == {"m": done.total}
-
-            await eventually(exact)
+            await eventually(partial(scores, session, ring[name]), equals={"m": done.total})
         await ring.start("c")  # with the old secret: nobody talks to it, and it says why
 
         async def shut_out() -> bool:
