@@ -17,6 +17,7 @@ from agent.replica.board_changes import Define, Retire
 from agent.replica.moderation import Erase, LiftBan, SetBan
 from agent.retention import collector
 from agent.retention.expiry import Expiry
+from tests import delays
 from tests.integration.fixtures.finals_rig import CUP, rows, scores, shown, space_of
 from tests.integration.fixtures.local_ring_rig import members
 from tests.integration.fixtures.ring_rig import DAY, NOON, ring_of
@@ -44,9 +45,10 @@ def rows_read(monkeypatch):
         return db
 
     async def within(seconds):
-        await asyncio.sleep(3)
-        counts.clear()
-        await asyncio.sleep(seconds)
+        with delays.suspended():  # they would change how often the loops poll
+            await asyncio.sleep(3)
+            counts.clear()
+            await asyncio.sleep(seconds)
         return counts["rows"]
 
     monkeypatch.setattr(sqlite3, "connect", counting)
@@ -93,7 +95,8 @@ async def test_rows_read_in_an_idle_minute_do_not_grow_with_boards_or_age(tmp_pa
         await certify_days(ring, boards, 3, p=1)
         for name in boards[5:10]:
             await a.do(Retire(name))
-        assert await rows_read(60) <= 1.05 * young  # the pass visits other boards
+        visits = 60 / collector.PASS_S  # of the pass, which now meets other kinds of boards
+        assert await rows_read(60) <= young + 7 * visits
 
 
 @pytest.mark.usefixtures("no_pass")
