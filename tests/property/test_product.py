@@ -1,6 +1,7 @@
 """The whole product agrees with the model in product/, in which all features share few members."""
 
 import ast
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -8,12 +9,14 @@ import pytest
 from tests.property.product import features
 from tests.property.product.boards import COUNTERS, Definition
 from tests.property.product.history import History, draw_history
+from tests.property.product.model import RejectedError
 from tests.property.product.ring import ROUTES
 from tests.property.product.run import check_seed, run
 from tests.property.product.step import STEPS
 from tests.property.product.steps_changes import Correct, ImportRow, Rewind, UndoRow
-from tests.property.product.steps_deployment import TakeBackup
-from tests.property.product.steps_scoring import Enter, Merge
+from tests.property.product.steps_deployment import TakeBackup, Upgrade
+from tests.property.product.steps_moderation import Erase
+from tests.property.product.steps_scoring import Enter, Merge, SetProfile
 from tests.property.product.windows import ALL, DAY
 
 SEEDS = [*range(20), 21, 35]  # the last two add pairs of features that the others miss
@@ -53,6 +56,48 @@ async def test_guest_still_owes_an_undone_row_after_a_rewind(is_corrected, tmp_p
         model.advance(now)
         step.apply(model)
     assert model.board("b").rows(ALL) == [(1, "dee", 81), (2, "guest-0", -11)]
+    assert await run(history, tmp_path) is None
+
+
+@pytest.mark.parametrize(
+    "last",
+    [
+        (Erase("bob"), Upgrade("eu")),
+        (Upgrade("us"), Erase("bob")),
+        (Upgrade("eu"), Erase("bob"), Upgrade("us"), Erase("bob")),  # the first is rejected
+    ],
+)
+async def test_guest_merged_by_0_10_keeps_its_name_until_a_purge(last, tmp_path):
+    """The guest remains ranked, with its name, in a day that closed before the merge."""
+    steps = {
+        3_660: SetProfile("guest-0", "Ann"),
+        3_720: Enter("b", "guest-0", 3, at=3_720, key="k"),
+        DAY + 7_260: Merge("guest-0", "dee"),
+        DAY + 7_320: SetProfile("guest-0", "Anna"),
+        **{DAY + 7_380 + 60 * index: step for index, step in enumerate(last)},
+    }
+    history = History([Definition("b", "sum", ("all", "day")), COUNTERS], 1, True, [*steps.items()])
+    model, names = history.new_model(), []
+    for now, step in history.steps:
+        model.advance(now)
+        with suppress(RejectedError):
+            step.apply(model)
+        names.append(model.profiles["guest-0"])
+    assert names == ["Ann"] * 3 + ["Anna"] * len(last) + [None]
+    assert await run(history, tmp_path) is None
+
+
+async def test_rewind_between_backups_of_0_10_changes_the_open_day(tmp_path):
+    steps = {
+        3_660: Enter("b", "dee", 5, at=3_660, key="k1"),
+        3_720: TakeBackup(),
+        3_780: Enter("b", "dee", 70, at=3_780, key="k2"),
+        3_840: TakeBackup(),
+        3_900: Upgrade("eu"),
+        3_960: Upgrade("us"),
+        4_020: Rewind("b", start=3_720, end=3_840),
+    }
+    history = History([Definition("b", "sum", ("all", "day")), COUNTERS], 1, True, [*steps.items()])
     assert await run(history, tmp_path) is None
 
 

@@ -56,6 +56,7 @@ class Model:
     archive: by board and member, the key and actor of each acknowledged entry.
     merged_into: by guest, its user.
     profiles: by member, its display name, or None if that was deleted.
+    named_guests: those that only 0.10.0 has merged, which leaves them their profiles.
     met: by board and member, the features that have acted on it.
     """
 
@@ -65,6 +66,7 @@ class Model:
         self.former_boards = []
         self.bans, self.erased = set(), set()
         self.keys, self.merged_into, self.profiles = {}, {}, {}
+        self.named_guests = set()
         self.archive = defaultdict(dict)
         self.backups, self.rewound_at = {}, {}
         self.home = REGIONS[0]
@@ -95,6 +97,16 @@ class Model:
     def board(self, name):
         require(name in self.boards)
         return self.boards[name]
+
+    def may_have_profile(self, member):
+        return member not in self.merged_into or member in self.named_guests
+
+    def purge_guest_profiles(self):
+        """An upgraded agent that purges any erased name deletes the profiles that 0.10.0 left."""
+        if self.erased and self.old_regions != set(REGIONS):
+            for guest in [*filter(self.profiles.get, self.named_guests)]:
+                self.profiles[guest] = None
+                self.named_guests.remove(guest)
 
     def check_not_erased(self, member, board=None):
         if member in self.erased and (board is None or board.definition.has_players):

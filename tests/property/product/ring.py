@@ -70,6 +70,17 @@ def _in_tree(tree):
     return {"cwd": tree, "env": os.environ | {"PYTHONPATH": str(tree)}}
 
 
+WRITE_BACKUP = """
+import pathlib, sys, agent.store.backup as backup
+backup.write_backup(*map(pathlib.Path, sys.argv[1:3]), int(sys.argv[3]))
+"""
+
+
+async def _run_python(tree, *arguments):
+    options = {"capture_output": True, "check": True, **_in_tree(tree)}
+    await asyncio.to_thread(subprocess.run, [sys.executable, *arguments], **options)
+
+
 class Agents(LocalRing):
     """A local ring whose regions can differ in their code and shards."""
 
@@ -200,19 +211,17 @@ class Ring:
         if (tree := self.agents.trees.get(region)) is None:
             await _run_command(*arguments)
             return
-        command = [sys.executable, "-m", "cluster.cli", *arguments]
-        options = {"capture_output": True, "check": True, **_in_tree(tree)}
-        await asyncio.to_thread(subprocess.run, command, **options)
+        await _run_python(tree, "-m", "cluster.cli", *arguments)
 
     async def back_up(self, region, now):
         """Date the backup by the manual clock. `tallyring backup` would use the system's."""
         await self.converge()
-        if self.agents.trees[region]:
-            await self.operate(region, "backup", self.backup_file(now))
-            return
         for config, file in files_of(load(self.agents[region].config), self.backup_file(now)):
-            database = config.agent.data_dir / DATABASE
-            await asyncio.to_thread(write_backup, database, file, _milliseconds(now))
+            arguments = config.agent.data_dir / DATABASE, file, _milliseconds(now)
+            if tree := self.agents.trees[region]:
+                await _run_python(tree, "-c", WRITE_BACKUP, *map(str, arguments))
+            else:
+                await asyncio.to_thread(write_backup, *arguments)
 
     async def set_clock(self, now):
         self.agents.clock_ms = _milliseconds(now)

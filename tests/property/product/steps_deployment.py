@@ -159,6 +159,7 @@ class Upgrade(Step):
     def apply(self, model):
         require(model.is_whole and self.region in model.old_regions)
         model.old_regions.remove(self.region)
+        model.purge_guest_profiles()
         model.note("mixed versions")
 
     async def send(self, ring, model):

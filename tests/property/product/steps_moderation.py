@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.property.product.model import require
+from tests.property.product.model import RejectedError, require
 from tests.property.product.scores import Result
 from tests.property.product.step import USERS, Step, step
 from tests.property.product.steps_scoring import Enter
@@ -124,8 +124,13 @@ class Erase(Step):
     def apply(self, model):
         require(self.member not in model.erased)
         require(self.member not in USERS or len(model.erased.intersection(USERS)) < 1)
+        if model.old_regions and model.home not in model.old_regions:
+            raise RejectedError("feature_unsupported")
+        # Otherwise the profiles would disappear only when the partition heals.
+        require(not (model.partition and any(map(model.profiles.get, model.named_guests))))
         model.erased.add(self.member)
         model.profiles.pop(self.member, None)
+        model.purge_guest_profiles()
         for board in model.boards.values():
             if not board.definition.has_items:
                 model.bans.discard((self.member, board.name))

@@ -216,7 +216,7 @@ class SetProfile(Step):
 
     def apply(self, model):
         model.check_not_erased(self.member)
-        model.profiles[self.member] = None if self.member in model.merged_into else self.name
+        model.profiles[self.member] = self.name if model.may_have_profile(self.member) else None
         model.note("profiles", member=self.member)
 
     async def send(self, ring, model):
@@ -261,6 +261,7 @@ class Merge(Step):
             raise RejectedError(*codes)
         require(guest in model.merged_into or any(each.holds_score_of(guest) for each in boards))
 
+        keeps_profile = model.home in model.old_regions and model.may_have_profile(guest)
         model.merged_into[guest] = user
         for board in model.boards.values():
             if "league" in board.definition.groupings and not board.is_hidden(guest):
@@ -271,7 +272,11 @@ class Merge(Step):
                 model.met[board.name, user] |= model.met[board.name, guest]
         if user not in model.profiles and model.profiles.get(guest):
             model.profiles[user] = model.profiles[guest]
-        model.profiles[guest] = None
+        if keeps_profile:
+            model.named_guests.add(guest)
+        else:
+            model.named_guests.discard(guest)
+            model.profiles[guest] = None
         model.note("merges", member=guest)
         model.note("merges", member=user)
 
