@@ -13,8 +13,8 @@ from tests.property.product.model import RejectedError
 from tests.property.product.ring import ROUTES
 from tests.property.product.run import check_seed, run
 from tests.property.product.step import STEPS
-from tests.property.product.steps_changes import Correct, ImportRow, Rewind, UndoRow
-from tests.property.product.steps_deployment import TakeBackup, Upgrade
+from tests.property.product.steps_changes import Correct, Discount, ImportRow, Rewind, UndoRow
+from tests.property.product.steps_deployment import Disconnect, Reconnect, TakeBackup, Upgrade
 from tests.property.product.steps_moderation import Erase
 from tests.property.product.steps_scoring import Enter, Merge, SetProfile
 from tests.property.product.windows import ALL, DAY
@@ -98,6 +98,18 @@ async def test_rewind_between_backups_of_0_10_changes_the_open_day(tmp_path):
         4_020: Rewind("b", start=3_720, end=3_840),
     }
     history = History([Definition("b", "sum", ("all", "day")), COUNTERS], 1, True, [*steps.items()])
+    assert await run(history, tmp_path) is None
+
+
+async def test_discounted_entry_leaves_a_concurrently_removed_member_unranked(tmp_path):
+    steps = {
+        3_660: Disconnect(),
+        3_720: Correct("b", "dee", None),
+        3_780: Enter("b", "dee", 2, at=3_780, key="k", is_abroad=True),
+        3_840: Reconnect(),
+        3_900: Discount("b", "dee", "us"),
+    }
+    history = History([Definition("b", "sum", ("all",)), COUNTERS], 1, False, [*steps.items()])
     assert await run(history, tmp_path) is None
 
 

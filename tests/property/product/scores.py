@@ -155,6 +155,12 @@ class Sum(Score):
         )
         return total if total or is_listed else None
 
+    def add_concurrent(self, result, partitioned_at):
+        """An entry that is concurrent with a removal does not rank its member at a score of 0."""
+        if self.corrected_at is not None and self.corrected_at >= partitioned_at:
+            result.ranks = False
+        self.add(result)
+
     def _has_entries(self):
         live = (e for e in self._counted() if not self._is_own_total(e) and e.kind != "history")
         return sum(each.value for each in live) != 0
