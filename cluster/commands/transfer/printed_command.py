@@ -19,7 +19,7 @@ def command_with(questions: Iterable[Sequence[str]]) -> str:
     context = click.get_current_context()
     if context.parent and context.parent.command.name == "import":
         context = context.parent  # `counters import` invokes `board import`
-    given = context.params
+    given = context.params | {"yes": context.meta.get("yes")}
     words = ["board", "import", given["board"]] if "board" in given else ["counters", "import"]
     words += map(masked, given["source"])
     for option in context.command.params:
