@@ -19,9 +19,12 @@ import json, sys
 from pathlib import Path
 from click.testing import CliRunner
 from cluster.cli import main
-from cluster.commands.common.api import Api
 from cluster.demo.workload import OwnInput
 from cluster.tables.records import InputError
+try:
+    from cluster.commands.common.api import Api
+except ModuleNotFoundError:  # in 0.10.0
+    from cluster.commands.api import Api
 
 league = {"name": "league", "size": 30, "tiers": [{"name": "gold"}, {"name": "iron"}]}
 response = dict.fromkeys(["imported", "changed", "unchanged", "superseded", "max_lag_ms"], 0)
