@@ -235,15 +235,20 @@ def _serve(
     try:
         with closing(loop):
             loop.run_forever()
-            if tasks := asyncio.all_tasks(loop):
-                for task in tasks:
-                    task.cancel()
-                loop.run_until_complete(asyncio.wait(tasks))
+            _cancel_tasks(loop)
             loop.run_until_complete(loop.shutdown_asyncgens())
+            _cancel_tasks(loop)  # collecting a dropped client starts one, from another thread
     finally:
         for executor in executors:
             executor.shutdown()
         closed.set_result(None)
+
+
+def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> None:
+    while tasks := asyncio.all_tasks(loop):
+        for task in tasks:
+            task.cancel()
+        loop.run_until_complete(asyncio.wait(tasks))
 
 
 def _start_thread(target: Callable[[], None]) -> Thread | None:

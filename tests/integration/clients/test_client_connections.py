@@ -71,6 +71,27 @@ async def test_clients_that_are_never_closed_work_and_log_nothing(run):
     assert (eu.stored["1999"], eu.stored["at exit"], eu.paths["ranks"] >= 2) == (1, 1, True)
 
 
+LATE_TASK = """
+from tallyring._host.background import Background
+from tallyring._host.process import at_loop_end
+
+async def start_task():  # as the garbage collector does for a dropped client's session
+    asyncio.create_task(asyncio.sleep(60))
+
+async def register():
+    return at_loop_end(start_task)
+
+background = Background(RuntimeError)
+generator = background.wait(register)
+background.join()
+gc.collect()
+"""
+
+
+async def test_a_task_that_starts_while_the_loop_shuts_down_logs_nothing(run):
+    assert await run(LATE_TASK, "") == []
+
+
 UNREPEATABLE = """
 with Client(url, timeout_s=60) as game:
     print(game.request("GET", "/a b?x=1", query={"y": True, "z": "é&", "none": None}))
