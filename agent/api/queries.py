@@ -10,6 +10,7 @@ from agent.limits import NEIGHBORS_MAX, PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.service.bulk_reads import READS_MAX
 from agent.service.jumps import HISTORY_DEFAULT, HISTORY_MAX
 from agent.service.score_history import PERIODS_DEFAULT, PERIODS_MAX
+from agent.service.write_ranks import WRITE_NEIGHBORS_MAX
 
 WINDOW = Query(
     "window",
@@ -85,7 +86,23 @@ RANK = Query(
     False,
 )
 RANK_WAIT = Query("rank_wait_ms", "integer", "The longest time to wait for the ranks.")
-WITH_RANK = (RANK, RANK_WINDOW, RANK_EXACT, RANK_WAIT)
+RANK_NEIGHBORS = Query(
+    "neighbors",
+    "integer",
+    "Number of neighbors to return on each side of each rank. Implies `rank`, and requires the"
+    f" `read` scope. Entries times `neighbors` may be at most {WRITE_NEIGHBORS_MAX:,}.",
+    0,
+    0,
+    NEIGHBORS_MAX,
+)
+RANK_PROFILES = Query(
+    "profiles",
+    "boolean",
+    "Add `profile`, or null, to each ranked member and its neighbors. Implies `rank`, and requires"
+    " the `read` scope.",
+    False,
+)
+WITH_RANK = (RANK, RANK_WINDOW, RANK_EXACT, RANK_WAIT, RANK_NEIGHBORS, RANK_PROFILES)
 TARGET = Query("window", "string", "Name or ID of the window that receives the scores.", "all")
 REPLACE = Query("replace", "boolean", "Set the scores, overriding entries and corrections.", False)
 REPLACE_UNDONE = Query(

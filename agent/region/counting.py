@@ -11,6 +11,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.rules.counting import BoardEntries, Note
 from agent.crdt.body import Undecoded
+from agent.crdt.profile import Profile
 from agent.entry import Entry, Score, rfc3339
 from agent.errors import (
     EntryError,
@@ -22,6 +23,7 @@ from agent.limits import INT64_MAX
 from agent.region.abbreviation import rounded
 from agent.region.consistency import Freshness
 from agent.region.rank_region import RankRegion
+from agent.region.ranked_entry import RankedEntry
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
 from agent.replica.entries import Write
@@ -37,9 +39,9 @@ class EntryAnswer(msgspec.Struct):
     the event time. `superseded` lists windows in which another entry wins: a newer one (`latest`)
     or one at least as good (`best`). `duplicate` means that the idempotency key was already
     counted, at `counted_at`. `rounded` abbreviates counts for display (12K). `rank` is included if
-    it was requested and available in time, with `exact: false` if it is an estimate. `board_closed`
-    means that the entry has `skip_closed` and was skipped, because no window of its board accepts
-    it.
+    it was requested and available in time, with `exact: false` if it is an estimate. The requested
+    `neighbors` and `profile` come with it, and are as in a rank read. `board_closed` means that the
+    entry has `skip_closed` and was skipped, because no window of its board accepts it.
     """
 
     member: str
@@ -52,6 +54,8 @@ class EntryAnswer(msgspec.Struct):
     rank: int | UnsetType = UNSET
     board_closed: bool | UnsetType = UNSET
     exact: bool | UnsetType = UNSET
+    neighbors: list[RankedEntry] | UnsetType = UNSET
+    profile: Profile | UnsetType | None = UNSET
 
 
 class Counted(NamedTuple):

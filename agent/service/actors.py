@@ -14,17 +14,19 @@ from msgspec import UNSET, UnsetType
 from agent.boards.catalog import Board
 from agent.boards.rules.distinct import actor_bytes, actor_slot, is_erased, unlike_slot
 from agent.crdt import flag
+from agent.crdt.profile import Profile
 from agent.crdt.slot import Kind
 from agent.entry import Entry, name_bytes
 from agent.errors import Malformed
 from agent.limits import PAGE_DEFAULT
 from agent.region.consistency import AsOf
+from agent.region.ranked_entry import RankedEntry
 from agent.region.region import Region
 from agent.region.waiting import deadline, stored_after
 from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import Context, RankContext, action, run_in
 from agent.service.paging import MemberRead, Page, PageCell, find_cells, read_page
-from agent.service.write_ranks import RankedWrite, add_ranks, check_window
+from agent.service.write_ranks import RankedWrite, add_ranks, check_ranking
 from agent.service.writes import refresh_if_rejected, submit_one
 from agent.store.snapshot import SqliteSnapshot
 
@@ -33,8 +35,8 @@ class ActorChange(msgspec.Struct):
     """The result of adding or removing an actor.
 
     `score` is the member's new actor count per window, and `rounded` abbreviates it for display
-    (12K). `late` lists closed windows that contain the event time. `rank` and `exact` are as for
-    an entry.
+    (12K). `late` lists closed windows that contain the event time. `rank`, `exact`, `neighbors` and
+    `profile` are as for an entry.
     """
 
     board: str
@@ -49,6 +51,8 @@ class ActorChange(msgspec.Struct):
     max_lag_ms: int | None
     rank: int | UnsetType = UNSET
     exact: bool | UnsetType = UNSET
+    neighbors: list[RankedEntry] | UnsetType = UNSET
+    profile: Profile | UnsetType | None = UNSET
 
 
 class ActorAnswer(WindowAnswer):
@@ -93,6 +97,20 @@ async def delete_actor(context: RankContext, request: ChangeActor) -> ActorChang
 
 
 async def _write(context: RankContext, request: ChangeActor, *, present: bool) -> ActorChange:
+    if not request.has_ranking:
+        return await _change(context, request, present=present)
+    board = request.board
+    await check_ranking(context, request, 1, board)
+    # This process reads the ranks, because a shard of 0.10.0 would reject their options.
+    plain = ChangeActor(
+        board, request.member, request.actor, request.at, request.after, ack=request.ack
+    )
+    change = await _change(context, plain, present=present)
+    await add_ranks(context.services, request, change.position, [change], [board])
+    return change
+
+
+async def _change(context: RankContext, request: ChangeActor, *, present: bool) -> ActorChange:
     services, name = context.services, request.board
     if request.after is not None:  # the process that waits must also write
         if (shard := services.shards.of(request.member)) != services.shards.own:
@@ -104,12 +122,8 @@ async def _write(context: RankContext, request: ChangeActor, *, present: bool) -
 
     await refresh_if_rejected(services, check)
     check()
-    if request.window is not None:
-        await check_window(services, request, name)
     entry = Entry(request.member, actor=request.actor, present=present, at=request.at)
     submitted = await submit_one(context, request, name, entry)
-    if request.rank:
-        await add_ranks(services, request, submitted, [name])
     (answer,) = submitted.answers
     assert answer is not None, "without `partial`"
     return ActorChange(
@@ -121,8 +135,6 @@ async def _write(context: RankContext, request: ChangeActor, *, present: bool) -
         rounded={} if answer.rounded is UNSET else answer.rounded,
         late=[] if answer.late is UNSET else answer.late,
         position=submitted.position,
-        rank=answer.rank,
-        exact=answer.exact,
         **submitted.fresh._asdict(),
     )
 
@@ -205,12 +217,6 @@ async def list_actors(context: Context, request: ListActors) -> ActorsAnswer:
         actors=[cell.name.decode(errors="replace") for cell in page.cells],
         next=None if page.next is None else page.next.decode(errors="replace"),
     )
-
-
-def like_boards(context: Context) -> list[str]:
-    """The names of the `distinct` boards that the caller may access."""
-    names = (board.name for board in context.services.state.catalog if board.scoring.keeps_actors)
-    return [*filter(context.caller.allows, names)]
 
 
 def check_distinct(

@@ -9,12 +9,11 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
-from agent.boards.tiers import Move
-from agent.crdt.profile import Profile
 from agent.crdt.total import NEVER_MS
 from agent.entry import Score, rfc3339
 from agent.errors import EntryError
 from agent.region.consistency import AsOf, Freshness
+from agent.region.ranked_entry import RankedEntry
 
 DETAIL_CHARACTERS_MAX = 500  # a detail may quote what was sent; it never echoes a whole body
 
@@ -61,31 +60,6 @@ class ComparedWindow(msgspec.Struct):
     state: Literal["certified", "not_certified", "unavailable", "taken", "late", "not_taken"]
     version: int | None
     taken_at: str | UnsetType = UNSET
-
-
-class RankedEntry(msgspec.Struct):
-    """A member and its 1-based rank.
-
-    `reached_at` is null if the time is unknown. On boards that count actors or trends, `rounded`
-    abbreviates the score for display (12K). `clamped` is present if the score is at the limit of
-    what Redis can store and the true score, which may lie beyond it, is unavailable.
-    `band` is present if the board, or the grouping that was read, has bands. In a league, `tier`
-    is present, and `move` is what would happen if the window ended now.
-    `compared_rank` is its rank in the `compared` window, or null if it had none.
-    """
-
-    rank: int
-    member: str
-    score: Score
-    reached_at: str | None
-    data: Any = None
-    rounded: str | UnsetType = UNSET
-    clamped: bool | UnsetType = UNSET
-    band: str | UnsetType | None = UNSET
-    profile: Profile | UnsetType | None = UNSET
-    tier: str | UnsetType = UNSET
-    move: Move | UnsetType | None = UNSET
-    compared_rank: int | UnsetType | None = UNSET
 
 
 class PageAnswer(WindowAnswer):

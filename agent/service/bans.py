@@ -32,10 +32,9 @@ from agent.errors import Malformed, OutOfRange, TooLarge
 from agent.limits import HISTORY_BANS_MAX, PAGE_DEFAULT, TIME_MS_MAX
 from agent.replica.moderation import LiftBan, SetBan
 from agent.replica.state import State
-from agent.service.actors import like_boards
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, ReadAfter, Request, action
-from agent.service.erasures import BANS, cell_counts, of_player
+from agent.service.erasures import BANS, cell_counts, like_boards, of_player
 from agent.service.merge_status import MergeStatus, merge_status
 from agent.service.paging import check_open
 from agent.service.services import Services

@@ -16,9 +16,10 @@ from agent.limits import NEIGHBORS_MAX
 from agent.ranks.reads import AMONG_MAX
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
+from agent.region.ranked_entry import RankedEntry
 from agent.region.waiting import shown_after
 from agent.scheduling import pace
-from agent.service.answers import ComparedWindow, RankedEntry, WindowAnswer, window_fields
+from agent.service.answers import ComparedWindow, WindowAnswer, window_fields
 from agent.service.dispatch import RankContext, RankRead, ReadAfter, action, run_in
 from agent.service.finals.member import FinalMemberAnswer, ShowFinalMember, show_final_member
 from agent.service.groups import page_group

@@ -196,7 +196,8 @@ async def dispatch(
         result = await run_in(context, shard, action, request)
     else:
         result = await _place(context, action, request)
-    if getattr(request, "profiles", False):
+    # A write of entries adds its own profiles, because it must succeed without them.
+    if getattr(request, "profiles", False) and action.access.scope != "submit":
         await add_profiles(services, result)
     return result
 

@@ -19,7 +19,7 @@ from agent.region.consistency import AsOf
 from agent.region.counting import Counted, EntryAnswer
 from agent.service.answers import EntryProblem
 from agent.service.dispatch import RankContext, action
-from agent.service.write_ranks import RankedWrite, add_ranks, check_window
+from agent.service.write_ranks import RankedWrite, add_ranks, check_ranking
 from agent.service.writes import (
     WriteRequest,
     leave_data,
@@ -59,14 +59,16 @@ async def write_entries(context: RankContext, request: WriteEntries) -> WriteAns
     """
     services, board, entries = context.services, request.board, request.entries
     leave_data((entries,) if isinstance(entries, Entry) else entries, request.data_format)
-    if request.window is not None:
-        await check_window(services, request, board)
+    if request.has_ranking:
+        count = 1 if isinstance(entries, Entry) else len(entries)
+        await check_ranking(context, request, count, board)
     if isinstance(entries, Entry):
         counted = await submit_one(context, request, board, entries)
     else:
         counted = await submit(context, request, BoardEntries(board, entries, range(len(entries))))
-    if request.rank:
-        await add_ranks(services, request, counted, [board] * len(counted.answers))
+    if request.has_ranking:
+        boards = [board] * len(counted.answers)
+        await add_ranks(services, request, counted.position, counted.answers, boards)
     return _acknowledgement(request, counted)
 
 
@@ -90,8 +92,8 @@ async def write_entries_of_boards(context: RankContext, request: WriteBoardEntri
         indexes.append(index)
     catalog = context.services.state.catalog
     await refresh_if_rejected(context.services, lambda: [*map(catalog.board, by_board)])
-    if request.window is not None:
-        await check_window(context.services, request, *by_board)
+    if request.has_ranking:
+        await check_ranking(context, request, len(request.entries), *by_board)
     accepted, refused = list[BoardEntries](), list[EntryError]()
     for board, (entries, indexes) in by_board.items():
         try:
@@ -105,9 +107,9 @@ async def write_entries_of_boards(context: RankContext, request: WriteBoardEntri
         else:
             accepted.append(BoardEntries(board, entries, indexes))
     counted = await submit(context, request, *accepted, refused=refused)
-    if request.rank:
+    if request.has_ranking:
         boards = [entry.board for entry in request.entries]
-        await add_ranks(context.services, request, counted, boards)
+        await add_ranks(context.services, request, counted.position, counted.answers, boards)
     return _acknowledgement(request, counted)
 
 

@@ -33,7 +33,6 @@ from agent.region.shard_client import ShardCall
 from agent.replica.features import KEPT_COUNTERS
 from agent.replica.moderation import Erase
 from agent.replica.state import State
-from agent.service.actors import like_boards
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.erased_winners import disqualify_rescored_rows
@@ -291,6 +290,12 @@ async def start_purge(context: Context, _: Request) -> PurgeAnswer:
 def of_player(counts: dict[str, int]) -> dict[str, int]:
     """The `cell_counts` without those of an item with the same name."""
     return {scope: count for scope, count in counts.items() if not scope.startswith(ITEM_SCOPE)}
+
+
+def like_boards(context: Context) -> list[str]:
+    """The names of the `distinct` boards that the caller may access."""
+    names = (board.name for board in context.services.state.catalog if board.scoring.keeps_actors)
+    return [*filter(context.caller.allows, names)]
 
 
 async def cell_counts(services: Services, member: bytes) -> dict[str, int]:

@@ -25,8 +25,9 @@ from agent.ranks.group_ranks import group_sizes, selection_of
 from agent.ranks.steps import Selection
 from agent.ranks.views import View
 from agent.region.overload import Reads
+from agent.region.ranked_entry import RankedEntry
 from agent.region.shard_client import ShardCall
-from agent.service.answers import RankedEntry, WindowAnswer, window_fields
+from agent.service.answers import WindowAnswer, window_fields
 from agent.service.dispatch import RankContext, RankRead, action
 from agent.service.services import RankServices, Services
 

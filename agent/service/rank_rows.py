@@ -17,7 +17,8 @@ from agent.crdt.profile import Profile
 from agent.ranks.details import sort_keys_suffice, unpack_details
 from agent.ranks.views import View
 from agent.region.abbreviation import rounded
-from agent.service.answers import RankedEntry, time_text
+from agent.region.ranked_entry import RankedEntry
+from agent.service.answers import time_text
 from agent.service.services import RankServices
 
 _decode_profile = msgspec.json.Decoder(Profile | None).decode

@@ -19,11 +19,11 @@ from agent.ranks.views import View
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.rank_region import is_gone
+from agent.region.ranked_entry import RankedEntry
 from agent.service.answers import (
     ComparedWindow,
     PageAnswer,
     PreviousRank,
-    RankedEntry,
     WindowAnswer,
     window_fields,
 )
@@ -304,6 +304,17 @@ async def member_answers(
     """Read several members of a window together, each with `neighbors` on both sides."""
     read = services.ranks.members if exact else services.ranks.estimates
     views = await read(board_window, members, neighbors=neighbors, profiles=profiles)
+    return await answers_of_views(services, board_window, members, views, compare)
+
+
+async def answers_of_views(
+    services: RankServices,
+    board_window: BoardWindow,
+    members: Sequence[str],
+    views: Sequence[View],
+    compare: str | None = None,
+) -> list[MemberAnswer | NotRanked]:
+    """Build each member's result from the view that was read around it."""
     remaining = iter(await entries_of(services, board_window, *views))
     rows_by_view = [(view, [*islice(remaining, len(view.rows))]) for view in views]
     exact_rows = [row for view, rows in rows_by_view if view.exact for row in rows]

@@ -77,6 +77,16 @@ class Written:
         """False if `rank` is an estimate."""
         return True
 
+    @property
+    def neighbors(self) -> Sequence[RankedEntry]:
+        """The members just ahead and behind, if the write has `around` and a `rank`."""
+        return ()
+
+    @property
+    def profile(self) -> Profile | None:
+        """The member's profile, if the write has `profiles` and a `rank`."""
+        return None
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RankedWritten(Written):
@@ -84,6 +94,13 @@ class RankedWritten(Written):
 
     rank: int = field()  # otherwise the inherited property would be its default
     exact: bool = True
+    neighbors: Sequence[RankedEntry] = ()
+    profile: Profile | None = None
+
+    def __setstate__(self, state: Sequence[object]) -> None:
+        """Load a pickle. One from 0.10.0 lacks the last fields."""
+        for at, each in enumerate(fields(self)):
+            object.__setattr__(self, each.name, state[at] if at < len(state) else each.default)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -493,7 +510,7 @@ class Definition(BoardOptions):
 # The most frequent results, each with its field that holds ranked entries, if any.
 _FREQUENT = {
     Written: "",
-    RankedWritten: "",
+    RankedWritten: "neighbors",
     RankedEntry: "",
     Rank: "neighbors",
     Page: "entries",

@@ -84,6 +84,9 @@ def guess() -> Response:
         position = solve.position
         if solve.rank is not None:
             flash(f"Your time puts you at number {solve.rank}.")
+            if ahead := [row for row in solve.neighbors if row.rank < solve.rank]:
+                name = ahead[0].profile.name if ahead[0].profile else "a guest"
+                flash(f"Just ahead of you is {name}, with {ahead[0].score:.1f} s.")
     sql("INSERT OR IGNORE INTO guesses VALUES (?, ?, ?, ?)", g.player, str(g.day), word, now)
     return home(after=position)
 

@@ -30,8 +30,9 @@ def start_of(day: date) -> datetime:
 
 
 def submit(player: str, day: date, seconds: float) -> Written:
-    """Record a solve. The result has no position and no rank if it was queued."""
-    return game.score("times", player, round(seconds, 1), at=start_of(day), rank=f"day:{day}")
+    """Record a solve. The result has no position, rank or neighbors if it was queued."""
+    seconds, at, window = round(seconds, 1), start_of(day), f"day:{day}"
+    return game.score("times", player, seconds, at=at, rank=window, around=1, profiles=True)
 
 
 def set_like(player: str, day: date, is_liked: bool, after: str | None = None) -> str | None:

@@ -41,7 +41,8 @@ from agent.boards.score_format import Column
 from agent.boards.tiers import Tier
 from agent.boards.windows.spec import WindowSpec
 from agent.region.counting import EntryAnswer
-from agent.service.answers import PageAnswer, RankedEntry
+from agent.region.ranked_entry import RankedEntry
+from agent.service.answers import PageAnswer
 from agent.service.bulk_reads import AmongAnswer
 from agent.service.ranks import MemberAnswer
 from tests.waiting import eventually

@@ -8,12 +8,12 @@ from math import inf
 from typing import Any
 
 from tallyring._batching.sender import Ack, PendingWrite
-from tallyring._batching.write_ranks import rank_query
+from tallyring._batching.write_ranks import rank_query, ranking_of
 from tallyring._http.transport import Query, path_of, sought
 from tallyring.answers import RankedWritten, Written, answer
 from tallyring.arguments import entry_error, to_id
 from tallyring.entry import COUNTERS, Entry, Score, apply_clock, unix_ms
-from tallyring.errors import RateLimited, TallyringError, Unavailable, Unreachable, invalid
+from tallyring.errors import Malformed, RateLimited, TallyringError, Unavailable, Unreachable
 from tallyring.ids import Id
 from tallyring.methods.base import BaseClient, given
 from tallyring.tally import Tally
@@ -24,7 +24,7 @@ OUTBOX_AFTER_S = 1.0  # how long a write waits for a region to recover before it
 class WriteMethods(BaseClient):
     """Scores, likes and counters."""
 
-    async def add(
+    async def add(  # noqa: PLR0913 -- keyword-only options
         self,
         board: str,
         member: Id,
@@ -35,10 +35,12 @@ class WriteMethods(BaseClient):
         key: Id | None = None,
         ack: Ack = "local",
         rank: bool | str = False,
+        around: int = 0,
+        profiles: bool = False,
     ) -> Written:
         """Add to a member's score on a `sum`, `mean` or `trend` board. `rank` is as in `write`."""
         entry = Entry(board, member, add=amount, groups=groups, **given(at=at, key=key))
-        return await self.write(entry, ack=ack, rank=rank)
+        return await self.write(entry, ack=ack, rank=rank, around=around, profiles=profiles)
 
     async def score(  # noqa: PLR0913 -- keyword-only options
         self,
@@ -52,10 +54,12 @@ class WriteMethods(BaseClient):
         key: Id | None = None,
         ack: Ack = "local",
         rank: bool | str = False,
+        around: int = 0,
+        profiles: bool = False,
     ) -> Written:
         """Report a member's result on a `best` or `latest` board. `rank` is as in `write`."""
         entry = Entry(board, member, score=score, data=data, groups=groups, **given(at=at, key=key))
-        return await self.write(entry, ack=ack, rank=rank)
+        return await self.write(entry, ack=ack, rank=rank, around=around, profiles=profiles)
 
     async def set_groups(
         self,
@@ -69,7 +73,7 @@ class WriteMethods(BaseClient):
         """Set a member's groups without giving it a score."""
         return await self.write(Entry(board, member, groups=groups, **given(at=at)), ack=ack)
 
-    async def like(
+    async def like(  # noqa: PLR0913 -- keyword-only options
         self,
         board: str,
         member: Id,
@@ -79,16 +83,18 @@ class WriteMethods(BaseClient):
         ack: Ack = "local",
         after: Written | str | None = None,
         rank: bool | str = False,
+        around: int = 0,
+        profiles: bool = False,
     ) -> Written:
         """Record a like on a `distinct` board, or a visit on a `unique` board.
 
         Pass the result of the actor's previous `unlike` as `after`; see that method.
-        `rank` is as in `write`.
+        `rank`, `around` and `profiles` are as in `write`.
         """
         entry = Entry(board, member, actor=to_id("actor", actor), **given(at=at))
-        return await self._write_after(entry, after, ack, rank)
+        return await self._write_after(entry, after, ack, rank, around, profiles)
 
-    async def unlike(
+    async def unlike(  # noqa: PLR0913 -- keyword-only options
         self,
         board: str,
         member: Id,
@@ -98,25 +104,33 @@ class WriteMethods(BaseClient):
         ack: Ack = "local",
         after: Written | str | None = None,
         rank: bool | str = False,
+        around: int = 0,
+        profiles: bool = False,
     ) -> Written:
         """Remove a like.
 
         Args:
             after: the result or position of that like, which may be from another region. The write
                 then waits for it and is never queued. It raises TooStale if no region has the like.
-            rank: as in `write`.
+            rank, around, profiles: as in `write`.
         """
         entry = Entry(board, member, actor=to_id("actor", actor), present=False, **given(at=at))
-        return await self._write_after(entry, after, ack, rank)
+        return await self._write_after(entry, after, ack, rank, around, profiles)
 
     async def _write_after(
-        self, entry: Entry, after: Written | str | None, ack: Ack, rank: bool | str
+        self,
+        entry: Entry,
+        after: Written | str | None,
+        ack: Ack,
+        rank: bool | str,
+        around: int,
+        profiles: bool,
     ) -> Written:
         position, region = sought(after)
         if not position:  # if it was queued, the outbox keeps the order
-            return await self.write(entry, ack=ack, rank=rank)
+            return await self.write(entry, ack=ack, rank=rank, around=around, profiles=profiles)
         self._started()
-        _require_entries(entry, rank=rank)
+        ranking = _checked_ranking((entry,), rank, around, profiles)
         apply_clock(entry, self._clock)
         path = path_of(
             "boards",
@@ -130,7 +144,7 @@ class WriteMethods(BaseClient):
         call = self._transport.call(
             self._timeout_s, writes=True, first=region, retry_rate_limited=self._retry_rate_limited
         )
-        query = {**query, **rank_query(rank, call.deadline)}
+        query = {**query, **rank_query(ranking, call.deadline)}
         response = await self._transport.answer(call, method, path, None, query)
         kind = RankedWritten if "rank" in response else Written
         return answer(kind, {**response, "region": call.region.name})
@@ -144,13 +158,31 @@ class WriteMethods(BaseClient):
         key: Id | None = None,
         ack: Ack = "local",
         rank: bool | str = False,
+        around: int = 0,
+        profiles: bool = False,
     ) -> Written:
         """Add to a counter. `rank` is as in `write`, and compares it with all other counters."""
         name = to_id("counter", counter)
-        return await self.add(COUNTERS, name, amount, at=at, key=key, ack=ack, rank=rank)
+        return await self.add(
+            COUNTERS,
+            name,
+            amount,
+            at=at,
+            key=key,
+            ack=ack,
+            rank=rank,
+            around=around,
+            profiles=profiles,
+        )
 
     async def write(
-        self, entry: Entry, *more: Entry, ack: Ack = "local", rank: bool | str = False
+        self,
+        entry: Entry,
+        *more: Entry,
+        ack: Ack = "local",
+        rank: bool | str = False,
+        around: int = 0,
+        profiles: bool = False,
     ) -> Written:
         """Write entries to any boards in one request. Iterate over the result for each outcome.
 
@@ -166,6 +198,8 @@ class WriteMethods(BaseClient):
                 members. Pass a window's name or ID for another. The `rank` is None if the write
                 was queued, the member is not ranked there, or ranks are unavailable. The write
                 succeeds nevertheless.
+            around: also return this many `neighbors` on each side of each member. Implies `rank`.
+            profiles: add the `profile` of each member and neighbor. Implies `rank`.
 
         Raises:
             Refused: an entry was permanently rejected.
@@ -174,10 +208,10 @@ class WriteMethods(BaseClient):
             Unreachable, Unavailable: no region accepted them in time, and there is no outbox.
         """
         entries = entry, *more
-        _require_entries(*entries, rank=rank)
+        ranking = _checked_ranking(entries, rank, around, profiles)
         for each in entries:
             apply_clock(each, self._clock)
-        write = PendingWrite(entries, rank)
+        write = PendingWrite(entries, ranking)
         try:
             await self._send_or_queue(write, ack)
         except TallyringError as error:
@@ -220,7 +254,7 @@ class WriteMethods(BaseClient):
         return delivery.tally
 
 
-def _require_entries(*entries: Any, rank: object = False) -> None:
+def _require_entries(*entries: Any) -> None:
     for entry in entries:
         if not isinstance(entry, Entry):
             kind = type(entry).__name__
@@ -229,10 +263,18 @@ def _require_entries(*entries: Any, rank: object = False) -> None:
         if error := entry_error(entry):
             error.entries = entries
             raise error
-    if not isinstance(rank, bool | str) or rank == "":
-        error = invalid("rank", "a boolean, or a window's name or ID", rank)
+
+
+def _checked_ranking(
+    entries: tuple[Entry, ...], rank: bool | str, around: int, profiles: bool
+) -> Query | None:
+    """Validate a write, and return the query of its ranks."""
+    _require_entries(*entries)
+    try:
+        return ranking_of(rank, around, profiles)
+    except Malformed as error:
         error.entries = entries
-        raise error
+        raise
 
 
 def _behind_outbox() -> Unreachable:

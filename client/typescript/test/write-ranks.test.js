@@ -115,6 +115,26 @@ test("a queued write has no rank", async (t) => {
   assert.deepEqual(await queueing.add("b", "ann", 1, { rank }), { member: "ann", score: {}, queued: true });
 });
 
+test("a write returns the neighbors that a read returns", async () => {
+  await create("ts.near");
+  await create("ts.near-clips", { rule: "distinct", members: "items" });
+  await game.setProfile("ts4", "Four");
+  await game.setProfile("ts-new", "New");
+  await seed(range(9).map((n) => ({ board: "ts.near", member: `ts${n}`, add: 10 * n })));
+  const options = { around: 2, profiles: true };
+  const written = await game.add("ts.near", "ts-new", 45, options);
+  const read = await game.rank("ts.near", "ts-new", { ...options, after: written });
+  assert.deepEqual([written.rank, written.profile.name, written.neighbors], [5, "New", read.neighbors]);
+  assert.equal(written.neighbors[2].profile.name, "Four");
+
+  await seed(["a", "b", "c"].map((actor) => ({ board: "ts.near-clips", member: "old", actor })));
+  const liked = await game.like("ts.near-clips", "new", "a", { around: 1 });
+  const again = await game.like("ts.near-clips", "new", "b", { around: 1, after: liked });
+  for (const each of [liked, again]) assert.deepEqual(each.neighbors.map((row) => row.member), ["old"]);
+});
+
 test("an invalid rank is rejected before the write", async () => {
   for (const invalid of ["", 1]) await assert.rejects(game.add("b", "ann", 1, { rank: invalid }), { code: "malformed" });
+  for (const around of [-1, 101, 1.5, "2", true])
+    await assert.rejects(game.add("b", "ann", 1, { around }), { code: "malformed", message: /around/ });
 });

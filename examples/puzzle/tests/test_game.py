@@ -71,7 +71,9 @@ def test_rank_and_neighbors(ring):
     ann.post("/guess", word="WRONG")
     ring.advance(seconds=27)
     ring.converge()
-    assert "puts you at number 48." in ann.solve()
+    page = ann.solve()
+    assert "puts you at number 48." in page
+    assert "Just ahead of you is a guest, with 46.5 s." in page
     ring.converge()
     assert "You are 48th, top 3% 46 Guest 45.5 s 47 Guest 46.5 s 48 Guest 47.0 s" in ann.standings()
 

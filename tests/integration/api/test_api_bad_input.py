@@ -317,6 +317,8 @@ async def test_a_batch_is_all_or_nothing_and_names_its_entries(api: Api) -> None
 QUERIES = [
     ("POST", f"{ENTRIES}?ack=two", "ack"),
     ("POST", f"{ENTRIES}?rank=yes", "rank"),
+    ("POST", f"{ENTRIES}?neighbors=101", "neighbors"),
+    ("POST", f"{ENTRIES}?neighbors=-1", "neighbors"),
     ("GET", f"{ENTRIES}?limit=0", "limit"),
     ("GET", f"{ENTRIES}?limit=1001", "limit"),
     ("GET", f"{ENTRIES}?limit=ten", "limit"),

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
 from typing import cast
+from unittest.mock import AsyncMock
 
 import pytest
 import pytest_asyncio
@@ -14,6 +15,7 @@ from aiohttp import web
 from structlog.testing import capture_logs
 
 from agent.api.server import AgentServer
+from agent.errors import StoreError
 from agent.gossip.peer_connection import PeerConnection
 from tests.integration.fixtures.api_rig import Api, running_api
 from tests.integration.fixtures.command_rig import Cli
@@ -47,6 +49,24 @@ async def test_an_empty_rank_store_is_never_shown_as_a_board(api: Api) -> None:
 
 async def found(api: Api, path: str, status: int) -> bool:
     return (await api.get(path)).status == status
+
+
+async def test_a_write_succeeds_if_its_profiles_are_unreadable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with running_api(tmp_path) as api:
+        await api.define("b", rule="sum")
+        await eventually(lambda: found(api, "/v1/boards/b/entries", 200))
+        one, path = {"member": "m", "add": 1}, "/v1/boards/b/entries?neighbors=1&profiles=true"
+        (entry,) = (await api.post(path, one)).body["entries"]
+        assert (entry["rank"], entry["neighbors"], entry["profile"]) == (1, [], None)
+
+        failing = AsyncMock(side_effect=StoreError("the disk failed"))
+        for module in ("write_ranks", "dispatch"):
+            monkeypatch.setattr(f"agent.service.{module}.add_profiles", failing)
+        written = await api.post(path, one)
+        assert failing.called
+        assert written.body["entries"] == [{"member": "m", "score": {"all": 2}}]
 
 
 @pytest.mark.usefixtures("production_deadlines")

@@ -1,4 +1,4 @@
-"""A write returns its rank in both clients, and succeeds without one.
+"""A write returns its rank and neighbors in both clients, and succeeds without them.
 
 client/typescript/test/write-ranks.test.js has the same cases.
 """
@@ -36,6 +36,11 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 OLD_PICKLE = (
     b"ccopy_reg\n_reconstructor\n(ctallyring.answers\nProfileWritten\nc__builtin__\nobject\nNtR"
     b"(lVann\na(daNaV\naI00\naI00\naNa(ta(taNa(taI00\naI01\nab."
+)
+# RankedWritten(member="ann", rank=3), as 0.10.0 pickled it.
+OLD_RANKED_PICKLE = (
+    b"ccopy_reg\n_reconstructor\n(ctallyring.answers\nRankedWritten\nc__builtin__\nobject\nNtR"
+    b"(lVann\na(daNaV\naI00\naI00\naNa(ta(taNa(taI00\naI3\naI01\nab."
 )
 
 
@@ -229,7 +234,122 @@ async def test_an_invalid_rank_is_rejected_before_the_write(rank):
     assert len(raised.value.entries) == 1
 
 
+async def assert_as_read(game, board, written, **options):
+    """Compare each outcome of a write with the rank read that follows it."""
+    for each in written:
+        read = await game.rank(board, each.member, after=written, **options)
+        assert read.includes_after
+        assert read.neighbors
+        assert (each.rank, each.profile) == (read.rank, read.profile)
+        assert each.neighbors == read.neighbors
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        {"ties": "first", "bands": [{"name": "gold", "top": 3}]},
+        {"ties": "last", "order": "low", "decimals": 1},
+        {"ties": "shared"},
+        {"ties": "member", "members": "items"},
+    ],
+    ids=lambda definition: definition["ties"],
+)
+async def test_a_write_returns_the_neighbors_that_a_read_returns(game, definition):
+    board = f"near-{definition['ties']}"
+    await create(game, board, rule="best", **definition)
+    for number in range(12):
+        await game.set_profile(f"p{number}", f"Player {number}")
+        await seed(game, Entry(board, f"p{number}", score=number // 3, data={"car": number}))
+    await game.top(board, after=await game.ban("p7", board=board))
+
+    written = await game.score(board, "new", 2, around=2)
+    assert len(written.neighbors) == 4
+    await assert_as_read(game, board, written, around=2)
+
+    entries = Entry(board, "p0", score=9), Entry(board, "p11", score=0), Entry(board, "x", score=1)
+    written = await game.write(*entries, rank=True, around=3, profiles=True)
+    await assert_as_read(game, board, written, around=3, profiles=True)
+    assert (written.profile is None) == ("members" in definition)
+
+    banned = await game.score(board, "p7", 2, around=2, profiles=True)
+    assert (banned.rank, banned.neighbors, banned.profile) == (None, (), None)
+
+
+@pytest.mark.parametrize("ties", ["first", "last", "shared"])
+async def test_a_sliding_window_has_the_neighbors_before_its_next_update(game, ties):
+    board, week = f"near-sliding-{ties}", "last:7d"
+    await game.create(board, rule="sum", ties=ties, windows=["all", week])
+    for number in (5, 2, 7, 0, 3, 8, 1, 6, 4):
+        await game.add(board, f"p{number}", 10 + number // 3)
+
+    async def is_computed():
+        return (await game.top(board, window=week)).total == 9
+
+    await eventually(is_computed)
+
+    entries = Entry(board, "p0", add=1), Entry(board, "p8", add=-3), Entry(board, "new", add=11)
+    written = await game.write(*entries, rank=week, around=2, profiles=True)
+    assert not written.exact
+    await assert_as_read(game, board, written, window=week, around=2, profiles=True)
+
+
+async def test_a_trend_board_returns_neighbors(game):
+    await create(game, "near-hot", rule="trend", members="players", half_life="30d")
+    await seed(game, *(Entry("near-hot", number, add=10 * number) for number in range(1, 7)))
+    written = await game.add("near-hot", 1, 35, around=2)
+    assert [row.member for row in written.neighbors] == ["6", "5", "4", "3"]
+    await assert_as_read(game, "near-hot", written, around=2)
+
+
+async def test_likes_and_counters_return_neighbors(game):
+    await create(game, "near-clips", rule="distinct", members="items")
+    for clip in members(0, 1) + members(1, 1):  # one of them is forwarded to the other shard
+        await seed(game, *(Entry("near-clips", "old", actor=by) for by in "ab"))
+        liked = await game.like("near-clips", clip, "a", around=1)
+        await assert_as_read(game, "near-clips", liked, around=1)
+        again = await game.like("near-clips", clip, "b", after=liked, around=1, profiles=True)
+        await assert_as_read(game, "near-clips", again, around=1, profiles=True)
+
+    await seed(game, Entry("counters", "near", add=1))
+    await assert_as_read(game, "counters", await game.count("nearer", around=1), around=1)
+
+
+async def test_concurrent_calls_get_their_own_neighbors(game):
+    await create(game, "near-crowd", rule="best")
+    await seed(game, *(Entry("near-crowd", number, score=100 - number) for number in range(40)))
+    written = await asyncio.gather(
+        *(game.score("near-crowd", number, 0, around=number % 4) for number in range(4, 36))
+    )
+    for number, each in enumerate(written, 4):
+        near = range(number - number % 4, number + number % 4 + 1)
+        assert [int(row.member) for row in each.neighbors] == [n for n in near if n != number]
+
+
+async def test_too_many_neighbors_are_rejected_before_the_write(game):
+    await create(game, "near-many", rule="sum")
+    entries = [Entry("near-many", number, add=1) for number in range(11)]
+    with pytest.raises(Malformed, match="neighbors"):
+        await game.write(*entries, around=100)
+    written = await game.write(*entries[:10], around=100)
+    assert {(each.duplicate, len(each.neighbors)) for each in written} == {(False, 9)}
+
+
+@pytest.mark.parametrize("around", [-1, 101, True, 1.5, "2", None])
+async def test_an_invalid_around_is_rejected_before_the_write(around):
+    async with AsyncClient("http://127.0.0.1:1") as game:
+        with pytest.raises(Malformed, match="around") as raised:
+            await game.add("b", "ann", around=around)
+    assert len(raised.value.entries) == 1
+
+
+async def test_a_write_succeeds_while_neighbors_are_unavailable(rankless_url):
+    async with AsyncClient(rankless_url, timeout_s=60) as game:
+        written = await game.add("frozen", "near", 3, around=2, profiles=True)
+    assert (written.rank, written.neighbors, written.score) == (None, (), {"all": 3})
+
+
 async def test_pickled_results_keep_their_fields():
+    assert pickle.loads(OLD_RANKED_PICKLE) == RankedWritten(member="ann", rank=3)  # noqa: S301
     old = pickle.loads(OLD_PICKLE)  # noqa: S301
     assert (old, old.rank) == (ProfileWritten(member="ann", changed=True), None)
     ranked = RankedWritten(member="ann", rank=3, exact=False)

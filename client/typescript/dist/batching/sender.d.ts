@@ -1,7 +1,7 @@
-// Made by `make typescript` from 2733981aa5eb3f3e
+// Made by `make typescript` from 33df1562a25476bf
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { type Entry, Refused } from "../errors.js";
-import { type Guard, type Transport } from "../http/transport.js";
+import { type Guard, type Query, type Transport } from "../http/transport.js";
 import type { Schemas, Written } from "../types.js";
 type WriteAnswer = Schemas["WriteAnswer"];
 /** A successful response, and the URL of the region that sent it. */
@@ -17,11 +17,11 @@ export type WrittenEntries<S = number> = Pick<Written, "position" | "region" | "
 /** The progress of one write. Each member's entries are accepted or rejected together. */
 export declare class PendingWrite {
     #private;
-    rank: boolean | string;
+    rank: Query | undefined;
     /** No attempt has stored anything. */
     isDefinite: boolean;
     /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
-    constructor(entries: Entry[], rank?: boolean | string);
+    constructor(entries: Entry[], rank?: Query | undefined);
     get isSingle(): boolean;
     /** The entries that no region has accepted or permanently rejected. */
     get pending(): Entry[];

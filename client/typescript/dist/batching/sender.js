@@ -1,4 +1,4 @@
-// Made by `make typescript` from 2733981aa5eb3f3e
+// Made by `make typescript` from 33df1562a25476bf
 /** Sends entries to the write routes, by the rules of client/tallyring/_batching/sender.py. */
 import { Refused, Unreachable, passes, refusal } from "../errors.js";
 import { nowMs } from "../host/timer.js";
@@ -25,7 +25,7 @@ export class PendingWrite {
     /** No attempt has stored anything. */
     isDefinite = true;
     /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
-    constructor(entries, rank = false) {
+    constructor(entries, rank = undefined) {
         this.rank = rank;
         this.#entries = entries;
     }
@@ -160,7 +160,7 @@ export class Sender {
         if (this.#dropsKeys(sent, error))
             return true;
         if (error.code === "unknown_window" && write.rank && write.isPartlyDone) {
-            write.rank = false; // only the boards of the other entries have that window
+            write.rank = undefined; // only the boards of the other entries have that window
             return true;
         }
         const isFinal = error.code === "rate_limited" ? !this.retryRateLimited : !passes(error);
@@ -247,7 +247,7 @@ export class Sender {
         if (!batcher) {
             batcher = new Batcher({
                 holdMs: HOLD_MS,
-                sendAlone: (alone, entry) => this.#post(alone, [entry], "local", false),
+                sendAlone: (alone, entry) => this.#post(alone, [entry], "local"),
                 sendBatch: (batch, entries) => this.#postBatch(batch, entries),
             });
             this.#batchers.set(shard, batcher);

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 4fa6fc799965c7f1
+// Made by `make typescript` from 9f87a9c6d5d1596e
 import type { Query } from "../http/transport.js";
 /**
  * With `rank: true`, a write returns the member's new `rank` in the board's first window. Pass a
@@ -8,8 +8,12 @@ import type { Query } from "../http/transport.js";
  */
 export type Ranking = {
     rank?: boolean | string | undefined;
+    /** Also return this many `neighbors` on each side of the member. Implies `rank`. */
+    around?: number | undefined;
+    /** Add the `profile` of the member and of each neighbor. Implies `rank`. */
+    profiles?: boolean | undefined;
 };
-/** Validate the `rank` option. */
-export declare function rankOf({ rank }: Ranking): boolean | string;
-/** The query parameters of a write with this `rank` option, whose call ends at `endsAt`. */
-export declare function rankQuery(rank: boolean | string, endsAt: number): Query;
+/** Validate these options of a write, and return their query; undefined if it requests no rank. */
+export declare function rankingOf({ rank, around, profiles }: Ranking): Query | undefined;
+/** The query parameters of one attempt of a write, whose call ends at `endsAt`. */
+export declare function rankQuery(ranking: Query | undefined, endsAt: number): Query;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from ba21ec658c63e0b8
+// Made by `make typescript` from d1af24b85f3f8dd9
 /** Writes of entries: immediate, queued and tallied. */
 import { type WrittenEntries } from "../batching/sender.js";
 import { type Ranking } from "../batching/write-ranks.js";
@@ -17,9 +17,9 @@ type Liking = Timed & Ranking & {
 };
 export declare class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-    add<S = number>(board: string, member: Id, amount?: Score, { ack, rank, ...given }?: Partial<WithIds<Entry>> & Writing & Ranking): Promise<Written<S>>;
+    add<S = number>(board: string, member: Id, amount?: Score, { ack, rank, around, profiles, ...given }?: Partial<WithIds<Entry>> & Writing & Ranking): Promise<Written<S>>;
     /** Report a member's result on a `best` or `latest` board. */
-    score<S = number>(board: string, member: Id, score: Score, { ack, rank, ...given }?: Partial<WithIds<Entry>> & Writing & Ranking): Promise<Written<S>>;
+    score<S = number>(board: string, member: Id, score: Score, { ack, rank, around, profiles, ...given }?: Partial<WithIds<Entry>> & Writing & Ranking): Promise<Written<S>>;
     /** Set a member's groups without giving it a score. */
     setGroups(board: string, member: Id, groups: Record<string, Id | null>, options?: Timed): Promise<Written>;
     /** Record a like on a `distinct` board, or a visit on a `unique` board. See `unlike`. */

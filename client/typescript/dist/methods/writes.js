@@ -1,7 +1,7 @@
-// Made by `make typescript` from ba21ec658c63e0b8
+// Made by `make typescript` from d1af24b85f3f8dd9
 /** Writes of entries: immediate, queued and tallied. */
 import { PendingWrite } from "../batching/sender.js";
-import { rankOf, rankQuery } from "../batching/write-ranks.js";
+import { rankingOf, rankQuery } from "../batching/write-ranks.js";
 import { Refused, TallyringError, Unreachable, passes } from "../errors.js";
 import { path, sought } from "../http/transport.js";
 import { toId } from "../ids.js";
@@ -10,12 +10,12 @@ import { BaseClient } from "./base.js";
 const OUTBOX_AFTER_MS = 1_000; // the longest wait for a region before a write is queued in the outbox
 export class WriteMethods extends BaseClient {
     /** Add to a member's score on a `sum`, `mean` or `trend` board. */
-    add(board, member, amount = 1, { ack, rank, ...given } = {}) {
-        return this.write({ board, member, add: amount, ...given }, { ack, rank });
+    add(board, member, amount = 1, { ack, rank, around, profiles, ...given } = {}) {
+        return this.write({ board, member, add: amount, ...given }, { ack, rank, around, profiles });
     }
     /** Report a member's result on a `best` or `latest` board. */
-    score(board, member, score, { ack, rank, ...given } = {}) {
-        return this.write({ board, member, score, ...given }, { ack, rank });
+    score(board, member, score, { ack, rank, around, profiles, ...given } = {}) {
+        return this.write({ board, member, score, ...given }, { ack, rank, around, profiles });
     }
     /** Set a member's groups without giving it a score. */
     setGroups(board, member, groups, options = {}) {
@@ -38,11 +38,11 @@ export class WriteMethods extends BaseClient {
         const { position, region } = sought(options.after ?? undefined);
         if (!position)
             return this.write(given, options); // the outbox keeps a queued one's order
-        const rank = rankOf(options);
+        const ranking = rankingOf(options);
         const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
         const where = path("boards", board, "actors", member, actor);
         const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
-        const query = { at, ack: options.ack, after: position, ...rankQuery(rank, call.endsAt) };
+        const query = { at, ack: options.ack, after: position, ...rankQuery(ranking, call.endsAt) };
         const method = present === false ? "DELETE" : "PUT";
         return this.transport.activeCalls.track(async () => {
             return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
@@ -57,7 +57,7 @@ export class WriteMethods extends BaseClient {
         if (!entries.length)
             throw new TypeError("at least one entry is required");
         const { ack = "local" } = options;
-        const write = new PendingWrite(entries, rankOf(options));
+        const write = new PendingWrite(entries, rankingOf(options));
         try {
             return await this.transport.activeCalls.track(async () => {
                 await this.sendOrQueue(write, ack);

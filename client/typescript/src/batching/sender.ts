@@ -2,7 +2,7 @@
 import { type Entry, Refused, Unreachable, passes, refusal } from "../errors.js";
 import { nowMs } from "../host/timer.js";
 import type { Call } from "../http/regions.js";
-import { type Guard, type Transport, path } from "../http/transport.js";
+import { type Guard, type Query, type Transport, path } from "../http/transport.js";
 import { takeUnsent, unsentEntries } from "../keys.js";
 import type { Schemas, Written } from "../types.js";
 import { Batcher, type PartOutcome } from "./batcher.js";
@@ -39,7 +39,7 @@ export class PendingWrite {
   /** Each entry must be a distinct object. With `rank`, its requests return ranks. */
   constructor(
     entries: Entry[],
-    public rank: boolean | string = false,
+    public rank: Query | undefined = undefined,
   ) {
     this.#entries = entries;
   }
@@ -176,7 +176,7 @@ export class Sender {
   #adapt(write: PendingWrite, sent: Entry[], error: Refused, mayResend: boolean): boolean {
     if (this.#dropsKeys(sent, error)) return true;
     if (error.code === "unknown_window" && write.rank && write.isPartlyDone) {
-      write.rank = false; // only the boards of the other entries have that window
+      write.rank = undefined; // only the boards of the other entries have that window
       return true;
     }
     const isFinal = error.code === "rate_limited" ? !this.retryRateLimited : !passes(error);
@@ -257,7 +257,7 @@ export class Sender {
     if (!batcher) {
       batcher = new Batcher<Entry, Receipt>({
         holdMs: HOLD_MS,
-        sendAlone: (alone, entry) => this.#post(alone, [entry], "local", false),
+        sendAlone: (alone, entry) => this.#post(alone, [entry], "local"),
         sendBatch: (batch, entries) => this.#postBatch(batch, entries),
       });
       this.#batchers.set(shard, batcher);
@@ -265,7 +265,7 @@ export class Sender {
     return batcher.run(call, document);
   }
 
-  async #post(call: Call, entries: Entry[], ack: string, rank: boolean | string): Promise<Receipt> {
+  async #post(call: Call, entries: Entry[], ack: string, rank?: Query): Promise<Receipt> {
     const query = { ack: ack === "local" ? undefined : ack, ...rankQuery(rank, call.endsAt) };
     let where = ENTRIES_PATH;
     let body: object = { entries };

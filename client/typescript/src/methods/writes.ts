@@ -1,6 +1,6 @@
 /** Writes of entries: immediate, queued and tallied. */
 import { PendingWrite, type WrittenEntries } from "../batching/sender.js";
-import { type Ranking, rankOf, rankQuery } from "../batching/write-ranks.js";
+import { type Ranking, rankingOf, rankQuery } from "../batching/write-ranks.js";
 import { type Entry, Refused, TallyringError, Unreachable, passes } from "../errors.js";
 import { path, sought } from "../http/transport.js";
 import { type Id, type WithIds, toId } from "../ids.js";
@@ -21,9 +21,9 @@ export class WriteMethods extends BaseClient {
     board: string,
     member: Id,
     amount: Score = 1,
-    { ack, rank, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
+    { ack, rank, around, profiles, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
   ): Promise<Written<S>> {
-    return this.write<S>({ board, member, add: amount, ...given }, { ack, rank });
+    return this.write<S>({ board, member, add: amount, ...given }, { ack, rank, around, profiles });
   }
 
   /** Report a member's result on a `best` or `latest` board. */
@@ -31,9 +31,9 @@ export class WriteMethods extends BaseClient {
     board: string,
     member: Id,
     score: Score,
-    { ack, rank, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
+    { ack, rank, around, profiles, ...given }: Partial<WithIds<Entry>> & Writing & Ranking = {},
   ): Promise<Written<S>> {
-    return this.write<S>({ board, member, score, ...given }, { ack, rank });
+    return this.write<S>({ board, member, score, ...given }, { ack, rank, around, profiles });
   }
 
   /** Set a member's groups without giving it a score. */
@@ -64,11 +64,11 @@ export class WriteMethods extends BaseClient {
   private async writeAfter(given: WithIds<Entry>, options: Liking): Promise<Written> {
     const { position, region } = sought(options.after ?? undefined);
     if (!position) return this.write(given, options); // the outbox keeps a queued one's order
-    const rank = rankOf(options);
+    const ranking = rankingOf(options);
     const { board, member, actor, present, at } = JSON.parse(JSON.stringify(made(given)));
     const where = path("boards", board, "actors", member, actor);
     const call = this.transport.call({ writes: true, retryRateLimited: this.sender.retryRateLimited }, region);
-    const query = { at, ack: options.ack, after: position, ...rankQuery(rank, call.endsAt) };
+    const query = { at, ack: options.ack, after: position, ...rankQuery(ranking, call.endsAt) };
     const method = present === false ? "DELETE" : "PUT";
     return this.transport.activeCalls.track(async () => {
       return { ...(await this.transport.answer(call, method, where, { query })), region: call.region.url };
@@ -95,7 +95,7 @@ export class WriteMethods extends BaseClient {
     const entries = Array.isArray(given) ? given.map(made) : [made(given)];
     if (!entries.length) throw new TypeError("at least one entry is required");
     const { ack = "local" } = options;
-    const write = new PendingWrite(entries, rankOf(options));
+    const write = new PendingWrite(entries, rankingOf(options));
     try {
       return await this.transport.activeCalls.track(async () => {
         await this.sendOrQueue(write, ack);
