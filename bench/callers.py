@@ -13,8 +13,9 @@ import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
+from http.client import HTTPConnection
 from random import randrange
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -55,7 +56,8 @@ class Calls(NamedTuple, Generic[Result]):
     top: Callable[[], Result]
 
 
-def _player(setup: Setup) -> str:
+def player(setup: Setup) -> str:
+    """Choose a random player."""
     return member(randrange(setup.players))
 
 
@@ -63,8 +65,8 @@ def client_calls(game: AsyncClient | Client, setup: Setup) -> Calls[Any]:
     """Return the game's calls through an official Python client."""
     page_options: dict[str, Any] = {"max_age_s": setup.page_age_s} if setup.page_age_s else {}
     return Calls(
-        add=lambda: game.add(setup.board, _player(setup), 1),
-        rank=lambda: game.rank(setup.board, _player(setup), around=NEIGHBORS),
+        add=lambda: game.add(setup.board, player(setup), 1),
+        rank=lambda: game.rank(setup.board, player(setup), around=NEIGHBORS),
         top=lambda: game.top(setup.board, limit=PAGE_LIMIT, **page_options),
     )
 
@@ -74,12 +76,12 @@ def _http_calls(send: Callable[[str, str, bytes | None], Result], setup: Setup) 
 
     def add() -> Result:
         key, at_ms = secrets.token_hex(8), time.time_ns() // 1_000_000
-        entry = {"member": _player(setup), "add": 1, "key": key, "at": at_ms}
+        entry = {"member": player(setup), "add": 1, "key": key, "at": at_ms}
         return send("POST", path, json.dumps(entry).encode())
 
     return Calls(
         add=add,
-        rank=lambda: send("GET", f"{path}/{_player(setup)}?neighbors={NEIGHBORS}", None),
+        rank=lambda: send("GET", f"{path}/{player(setup)}?neighbors={NEIGHBORS}", None),
         top=partial(send, "GET", f"{path}?limit={PAGE_LIMIT}", None),
     )
 
@@ -127,10 +129,36 @@ def bare_urllib3(setup: Setup) -> Iterator[Calls[object]]:
                 raise OSError(f"status {response.status}")
             return json.loads(response.data)
 
-        calls = _http_calls(send, setup)
-        if setup.page_age_s is not None:
-            calls = calls._replace(top=_shared_by_threads(calls.top, setup.page_age_s))
-        yield calls
+        yield _blocking_calls(send, setup)
+
+
+@contextmanager
+def bare_http_client(setup: Setup) -> Iterator[Calls[object]]:
+    """Call through `http.client`, with one kept connection per thread."""
+    own = threading.local()
+    with ExitStack() as connections:
+
+        def send(method: str, path: str, body: bytes | None) -> object:
+            if not hasattr(own, "connection"):
+                connection = HTTPConnection(setup.url.removeprefix("http://"), timeout=60)
+                own.connection = connections.enter_context(closing(connection))
+            own.connection.request(method, path, body, _JSON if body else {})
+            response = own.connection.getresponse()
+            content = response.read()
+            if response.status != 200:
+                raise OSError(f"status {response.status}")
+            return json.loads(content)
+
+        yield _blocking_calls(send, setup)
+
+
+def _blocking_calls(
+    send: Callable[[str, str, bytes | None], object], setup: Setup
+) -> Calls[object]:
+    calls = _http_calls(send, setup)
+    if setup.page_age_s is None:
+        return calls
+    return calls._replace(top=_shared_by_threads(calls.top, setup.page_age_s))
 
 
 def _shared_by_tasks(
@@ -172,4 +200,4 @@ def _shared_by_threads(read: Callable[[], object], age_s: float) -> Callable[[],
 
 
 ASYNC_CALLERS = {"async": async_client, "aiohttp": bare_aiohttp}
-BLOCKING_CALLERS = {"threads": blocking_client, "urllib3": bare_urllib3}
+BLOCKING_CALLERS = {"threads": blocking_client, "urllib3": bare_urllib3, "http": bare_http_client}

@@ -4,12 +4,16 @@ A game server plays through an official client against an agent alone. Its basel
 hand-written caller of the same kind against the service:
 
     async       `AsyncClient`; compared with aiohttp
-    threads     `Client` on threads; compared with urllib3
+    threads     `Client` on threads; compared with urllib3 and http
     typescript  the TypeScript client on Node.js; compared with node-http
 
 Blocking workers play as fast as their calls return, so they have no rate to search for:
 
-    workers     processes with one call at a time through `Client`; compared with urllib3-workers
+    workers         processes with one call at a time through `Client`
+    ranked-workers  the same, but the write returns the rank and its neighbors
+    kept-workers    as ranked-workers, and the top page is kept
+
+Each is compared with urllib3-workers, http-workers and kept-http-workers.
 
 A raw load generator plays against the other systems:
 
@@ -32,11 +36,20 @@ from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
 from math import ceil
+from multiprocessing import get_context
 from statistics import fmean
 
 from bench import workload
 from bench.figures import Aim, Figure
-from bench.game_process import ASYNC, BARE_CALLERS, CALLER_LABELS, THREADS, URLLIB3, game_server
+from bench.game_process import (
+    ASYNC,
+    BARE_CALLERS,
+    CALLER_LABELS,
+    HTTP,
+    THREADS,
+    URLLIB3,
+    game_server,
+)
 from bench.load import Clients, Load, LoadError, percentile_ms
 from bench.mix import PER_RESULT, RANK, TOP, WRITE, Mix, Played, Target, pooled, serial_requests
 from bench.postgres import Postgres, start_postgres
@@ -55,19 +68,29 @@ from bench.systems import (
     with_readers,
 )
 from bench.usage import StolenTime
-from bench.workers import BARE_WORKERS, WORKERS, Timing, play_workers
+from bench.workers import BARE_WORKERS, CLIENT_WORKERS, WORKERS, Shift, Timing, play_workers
 from cluster.local_ring.agent import LocalAgent
 
 AGENT, FORWARDING, SERVICE = "agent", "forwarding", "service"
 LAYOUTS = READER, RECEIVER, AGENT, FORWARDING
-BASELINES = dict.fromkeys(LAYOUTS, SERVICE) | BARE_CALLERS | {WORKERS: BARE_WORKERS}
-WORKER_SYSTEMS = WORKERS, BARE_WORKERS
-DEFAULT_SYSTEMS = *CALLER_LABELS, *WORKER_SYSTEMS
+BASELINES: dict[str, tuple[str, ...]] = {
+    **dict.fromkeys(LAYOUTS, (SERVICE,)),
+    **{client: (bare,) for client, bare in BARE_CALLERS.items()},
+    THREADS: (URLLIB3, HTTP),
+    **dict.fromkeys(CLIENT_WORKERS, BARE_WORKERS),
+}
+"""By system, those that it is compared with. Its aims apply to the first."""
+DEFAULT_SYSTEMS = *CALLER_LABELS, *WORKERS
+SYSTEM_SETS = {
+    "blocking": (*WORKERS,),
+    "python": (*WORKERS, ASYNC, *BASELINES[ASYNC], THREADS, *BASELINES[THREADS]),
+}
 RAW_SYSTEMS = READER, AGENT, SERVICE  # the default where game servers do not apply
 FIRST_RATES = {
     **dict.fromkeys(CALLER_LABELS, 450),
     THREADS: 200,
     URLLIB3: 200,
+    HTTP: 200,
     READER: 675,
     RECEIVER: 675,
     AGENT: 450,
@@ -80,17 +103,24 @@ LABELS = {
     FORWARDING: "agent behind a reader",
     RECEIVER: "agent, reader and receiver",
     SERVICE: "postgresql service",
-    **{name: f"{CALLER_LABELS[name]} and agent" for name in BARE_CALLERS},
-    **{name: f"{CALLER_LABELS[name]} and postgresql service" for name in BARE_CALLERS.values()},
-    WORKERS: "Client in blocking workers and agent",
-    BARE_WORKERS: "urllib3 in blocking workers and postgresql service",
+    **{
+        name: f"{label} and {'agent' if name in BASELINES else 'postgresql service'}"
+        for name, label in (CALLER_LABELS | {n: each.label for n, each in WORKERS.items()}).items()
+    },
 }
+RATE_ROWS = *(f"{LABELS[name]}: rate of *" for name in CLIENT_WORKERS), "*: highest rate *"
+"""The patterns of the figures in the summary."""
 SERIAL_ROUNDS = 7
 WARM_UP, TURN, SERIAL_TURN, LONG_TURN = 0.4, 2, 0.35, 20  # in multiples of `Scale.seconds`
 LOWER, RATE_MIN = 0.9, 10  # the step after a long round that misses, and the last rate
 WARM_UP_RATE = 300  # results per second
 RATE_AIMS = {READER: Aim(1.5), AGENT: Aim(0.9), **dict.fromkeys(BARE_CALLERS, Aim(1))}
-WORKER_AIMS = {1: Aim(0.5), 4: Aim(0.5), 16: Aim(0.65)}  # by the number of workers
+RATE_AIMS[ASYNC] = Aim(1.5)
+WORKER_AIMS = {  # by the number of workers, in the order of CLIENT_WORKERS
+    1: (Aim(0.75), Aim(0.9), Aim(1.1)),
+    4: (Aim(0.75), Aim(0.9), Aim(1.1)),
+    16: (Aim(1.1), Aim(1.2), Aim(1.5)),
+}
 CPU_AIMS = {RANK: {READER: Aim(1, at_least=False)}, WRITE: {AGENT: Aim(1.5, at_least=False)}}
 RESULT_COST = "agent CPU per result in the mix"
 READ_COST = "agent CPU per rank read and top-100 page in the mix"
@@ -112,10 +142,11 @@ GAME_RATE = f"{LABELS[AGENT]}: {_rate_name(FULL, LONG_TURN * FULL.seconds)}"
 def parse_systems(text: str) -> dict[str, int | None]:
     """Parse NAME[=RATE],... into each system's first rate; None selects the default rate."""
     systems = {}
-    for name, has_rate, rate in (item.partition("=") for item in text.split(",")):
+    items = (each for item in text.split(",") for each in SYSTEM_SETS.get(item, (item,)))
+    for name, has_rate, rate in (item.partition("=") for item in items):
         if name not in LABELS:
             raise ArgumentTypeError(f"expected one of {', '.join(LABELS)}, got {name!r}")
-        if has_rate and name in WORKER_SYSTEMS:
+        if has_rate and name in WORKERS:
             raise ArgumentTypeError(f"{name} takes no rate; --workers sets their number")
         if has_rate and not (rate.isdecimal() and int(rate) >= RATE_MIN):
             raise ArgumentTypeError(f"{name}: expected a rate of at least {RATE_MIN}, got {rate!r}")
@@ -129,15 +160,15 @@ async def game(rig: Rig) -> AsyncIterator[Figure]:
     chosen = rig.scale.systems or dict.fromkeys(RAW_SYSTEMS if is_raw else DEFAULT_SYSTEMS)
     if is_raw and chosen.keys() & {*DEFAULT_SYSTEMS}:
         raise LoadError("game servers cannot be combined with --serial or --regions 3")
-    if rig.scale.rate is not None and {*(rig.scale.systems or ())} & {*WORKER_SYSTEMS}:
+    if rig.scale.rate is not None and {*(rig.scale.systems or ())} & {*WORKERS}:
         raise LoadError("blocking workers cannot be combined with --rate")
     clients = rig.clients()
     systems = await _start_systems(rig, [*chosen])
-    workers = [system for system in systems if system.name in WORKER_SYSTEMS]
+    workers = [system for system in systems if system.name in WORKERS]
     if workers and rig.scale.rate is None:
         async for figure in _from_workers(workers, rig.scale):
             yield figure
-    systems = [system for system in systems if system.name not in WORKER_SYSTEMS]
+    systems = [system for system in systems if system.name not in WORKERS]
     if not systems:
         return
     turns = _Turns(systems, clients, rig.scale, rig.enter_context(ExitStack()))
@@ -160,13 +191,13 @@ async def _start_systems(rig: Rig, names: Sequence[str]) -> list[System]:
     servers: dict[str, System] = {}
     if {*names} & BASELINES.keys():
         servers |= await _layouts(rig, names)
-        servers |= dict.fromkeys((*BARE_CALLERS, WORKERS), servers[AGENT])
+        servers |= dict.fromkeys((*BARE_CALLERS, *CLIENT_WORKERS), servers[AGENT])
     if {*names} - BASELINES.keys():
         players, baseline = rig.scale.mix_population, None
         if rig.scale.regions == 1:
             baseline = await start_postgres(rig, rig.folder / "pg", players, min(players, KEYS_MAX))
         if baseline:
-            servers |= dict.fromkeys(BASELINES.values(), _service(baseline))
+            servers |= dict.fromkeys(LABELS.keys() - BASELINES.keys(), _service(baseline))
         elif rig.scale.systems:
             raise LoadError("the service needs PostgreSQL to be installed, and one region")
     systems = [replace(servers[name], name=name) for name in names if name in servers]
@@ -203,16 +234,16 @@ def compared(
     aims: Mapping[str, Aim] | None = None,
     note: str = "",
 ) -> Iterator[Figure]:
-    """Yield a figure per system in `values`. Its aim applies to its ratio to its baseline.
+    """Yield a figure per system in `values`. Its aim applies to its ratio to its first baseline.
 
     A baseline has a figure of its own only if no system is compared with it.
     """
-    baselines = {BASELINES[system] for system in values if system in BASELINES}
+    baselines = {each for system in values for each in BASELINES.get(system, ())}
     for system in (each for each in values if each not in baselines):
-        baseline = BASELINES.get(system, "")
-        beside = {LABELS[baseline]: tuple(values[baseline])} if baseline in values else {}
-        aim = (aims or {}).get(system) if beside else None
-        title, ratio_to = f"{LABELS[system]}: {name}", LABELS[baseline] if aim else None
+        own = BASELINES.get(system, ())
+        beside = {LABELS[each]: tuple(values[each]) for each in own if each in values}
+        aim = (aims or {}).get(system) if beside and own[0] in values else None
+        title, ratio_to = f"{LABELS[system]}: {name}", LABELS[own[0]] if aim else None
         yield Figure(title, unit, tuple(values[system]), aim, beside, ratio_to, note)
 
 
@@ -221,14 +252,17 @@ async def _from_workers(systems: Sequence[System], scale: Scale) -> AsyncIterato
     seconds = TURN * scale.seconds
     for count in scale.workers:
         rounds: dict[str, list[list[Timing]]] = {system.name: [] for system in systems}
-        with Clients(count) as clients, ExitStack() as suspensions:
+        with (
+            Clients(count) as clients,
+            get_context("spawn").Manager() as manager,
+            ExitStack() as suspensions,
+        ):
+            start = manager.Barrier(count)
             for system in [*systems] * scale.turns:
                 system.switch_to(systems, suspensions)
                 port = system.targets[0].write_port
-                timings = await play_workers(
-                    clients, count, system.name, port, scale.mix_population, seconds
-                )
-                rounds[system.name].append(timings)
+                shift = Shift(WORKERS[system.name], port, scale.mix_population, seconds, start)
+                rounds[system.name].append(await play_workers(clients, shift))
         for figure in _worker_figures(count, rounds, seconds):
             yield figure
 
@@ -242,7 +276,7 @@ def _worker_figures(
     def latency_ms(field: str, share: float, timings: Sequence[Timing]) -> float:
         return percentile_ms(sorted(getattr(each, field) for each in timings), share)
 
-    aims = {WORKERS: WORKER_AIMS[count]} if count in WORKER_AIMS else None
+    aims = dict(zip(CLIENT_WORKERS, WORKER_AIMS.get(count, ()), strict=False))
     rates = per_round(lambda timings: len(timings) / seconds)
     yield from compared(f"rate of {count}", "results/s", rates, aims)
     for name, field, share in (

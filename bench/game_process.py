@@ -31,7 +31,7 @@ from bench.mix import (
 from bench.workload import BOARD, CHECKOUT
 
 ASYNC, THREADS, TYPESCRIPT = "async", "threads", "typescript"
-AIOHTTP, URLLIB3, NODE_HTTP = "aiohttp", "urllib3", "node-http"
+AIOHTTP, URLLIB3, HTTP, NODE_HTTP = "aiohttp", "urllib3", "http", "node-http"
 BARE_CALLERS = {ASYNC: AIOHTTP, THREADS: URLLIB3, TYPESCRIPT: NODE_HTTP}
 """By official client, the hand-written caller that it is compared with."""
 CALLER_LABELS = {
@@ -39,6 +39,7 @@ CALLER_LABELS = {
     AIOHTTP: "aiohttp",
     THREADS: "Client",
     URLLIB3: "urllib3",
+    HTTP: "http.client",
     TYPESCRIPT: "TypeScript client",
     NODE_HTTP: "node:http",
 }

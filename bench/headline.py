@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import platform
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
@@ -37,15 +37,16 @@ ROWS = {
     "recovery": ("*: a small board", "*: the large window *", "*: all windows"),
 }
 """By group, the patterns of the figures in the table."""
+PATTERNS = tuple(each for patterns in ROWS.values() for each in patterns)
 
 
-def table(figures: Sequence[Figure]) -> Iterator[str]:
+def table(figures: Sequence[Figure], patterns: Iterable[str] = PATTERNS) -> Iterator[str]:
     """Yield the lines of a Markdown table, after a line that names this machine."""
     yield f"{os.cpu_count()} cores of {_processor()}, Python {platform.python_version()}"
     yield ""
     yield "| Measurement | Median (range) | Compared with | Ratio |"
     yield "|---|---|---|---|"
-    for pattern in (each for patterns in ROWS.values() for each in patterns):
+    for pattern in patterns:
         for figure in (each for each in figures if fnmatchcase(each.name, pattern)):
             cells = (
                 figure.name,

@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from bench import game
-from bench.game_process import BARE_CALLERS, game_server
+from bench.game_process import BARE_CALLERS, HTTP, game_server
 from bench.mix import TOP, Mix, Played, Target
 from bench.rig import Rig, figures_of
 from bench.scale import FULL
@@ -34,7 +34,7 @@ async def test_every_client_plays_a_long_round(tmp_path, monkeypatch):
     assert figures[game.CALLER_COST] > 0
 
 
-@pytest.mark.parametrize("caller", BARE_CALLERS.values())
+@pytest.mark.parametrize("caller", [*BARE_CALLERS.values(), HTTP])
 async def test_hand_written_caller_keeps_the_page_and_reports_failures(caller, monkeypatch):
     requests, is_failing = Counter(), asyncio.Event()
 
