@@ -1,17 +1,16 @@
-"""The synchronous client: an AsyncClient on a background thread."""
+"""The synchronous client: the methods of AsyncClient, run on the caller's thread."""
 
 from __future__ import annotations
 
-import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError
-from contextlib import suppress
 from copy import copy
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from tallyring._host import process
 from tallyring._host.background import Background
+from tallyring._host.scheduling import run_blocking
 from tallyring.client import AsyncClient
 from tallyring.consumer import Store, StoreCall
 from tallyring.finals import FinalResult
@@ -52,30 +51,16 @@ def iterates(
     @wraps(method)
     def call(self: Blocking[Wrapped], /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
         process.notice_fork()
-        items = method(self._client, *args, **kwargs)
-        taking: asyncio.Task[Any] | None = None
-
-        async def take() -> list[T]:
-            nonlocal taking
-            taking = asyncio.current_task()
-            async for item in items:
-                return [item]
-            return []
-
-        async def end() -> None:
-            if taking is not None and not taking.done():  # Ctrl-C came while it waited
-                taking.cancel()
-                await asyncio.wait([taking])
-            await items.aclose()
-
-        try:
-            while item := self._wait(take):
-                yield from item
-        finally:
-            if self._background.is_running:
-                self._wait(end)
+        return self._iterate(method(self._client, *args, **kwargs))
 
     return call
+
+
+async def take(items: AsyncGenerator[T]) -> list[T]:
+    """The next item in a list, which is empty at the end."""
+    async for item in items:
+        return [item]
+    return []
 
 
 def _made_like(
@@ -85,20 +70,15 @@ def _made_like(
     return wraps(kind.__init__)
 
 
-class Blocking(Generic[Wrapped_co]):
-    """Runs an asyncio client on a background loop."""
+class Blocking(ABC, Generic[Wrapped_co]):
+    """Gives an asyncio client methods that block."""
 
     def __init__(self, client: Wrapped_co, background: Background) -> None:
         self._client, self._background = client, background
-        self._owner: Blocking[Wrapped_co] | None = None  # of a view
 
+    @abstractmethod
     def close(self) -> None:
-        """Close the connections. A Client first flushes for at most `timeout_s`."""
-        process.notice_fork()
-        if self._owner is None and self._background.is_running:
-            with suppress(CancelledError):  # another thread has closed it
-                self._wait(self._client.close)
-            self._background.join()
+        """Close the connections."""
 
     def __enter__(self) -> Self:
         self._wait(self._client.__aenter__)
@@ -107,10 +87,13 @@ class Blocking(Generic[Wrapped_co]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    @abstractmethod
     def _wait(self, function: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        result = self._background.wait(function)
-        process.finish_if_exiting()
-        return result
+        """Call an async function, and block until it returns."""
+
+    @abstractmethod
+    def _iterate(self, items: AsyncGenerator[T]) -> Iterator[T]:
+        """Yield the items, and close their generator."""
 
 
 class Client(Blocking[AsyncClient]):
@@ -127,8 +110,28 @@ class Client(Blocking[AsyncClient]):
     def for_player(self, player: Id) -> Self:
         """A view of this client whose reads count toward a player's limit; see AsyncClient."""
         view = copy(self)
-        view._owner, view._client = self, self._client.for_player(player)
+        view._client = self._client.for_player(player)
         return view
+
+    def close(self) -> None:
+        """Flush for at most `timeout_s`, then close the connections."""
+        process.notice_fork()
+        if self._client._owner is None:
+            self._wait(self._client.close)
+            self._background.join()
+
+    def _wait(self, function: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        self._background.require_other_thread()
+        result = run_blocking(function())
+        process.finish_if_exiting()
+        return result
+
+    def _iterate(self, items: AsyncGenerator[T]) -> Iterator[T]:
+        try:
+            while item := self._wait(partial(take, items)):
+                yield from item
+        finally:
+            run_blocking(items.aclose())
 
     def start(self) -> None:
         """Open the outbox now, instead of on first use, and send what earlier processes left."""

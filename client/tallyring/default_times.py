@@ -34,7 +34,7 @@ class DefaultTimes:
         process.reset_after_fork(self)
 
     def _after_fork(self) -> None:
-        self._lock = process.unpatched("_thread", "RLock")()  # a signal handler may write
+        self._lock = process.new_reentrant_lock()  # a signal handler may write
 
     def __len__(self) -> int:
         """Return the number of remembered members."""

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.clients.cases import CASES, PYTHON
+from tests.compatibility.clients.cases import BLOCKING, CASES, TYPESCRIPT
 from tests.integration.fixtures.hosts import installed_hosts
 from tests.integration.fixtures.node_rig import NODE, needs_node
 
 pytestmark = needs_node
 
+HUNG_S = 60
 PROBES = Path(__file__).with_name("clients")
 
 
@@ -35,10 +36,11 @@ class Subject:
         `beside` runs concurrently, and gets the program's standard input.
         """
         environment = self._environment() | {name: str(v) for name, v in (variables or {}).items()}
-        if self._language == PYTHON:
-            command = [sys.executable, PROBES / "probe.py"]
-        else:
+        if self._language == TYPESCRIPT:
             command = [NODE, PROBES / "probe.mjs"]
+        else:
+            command = [sys.executable, PROBES / "probe.py"]
+            options["is_blocking"] = self._language == BLOCKING
         command += [program, json.dumps(options, default=str), *urls]
         process = await asyncio.create_subprocess_exec(
             *command, env=environment, stdin=PIPE, stdout=PIPE, stderr=PIPE
@@ -68,8 +70,9 @@ class Subject:
 
 async def failure_of(case, subject):
     try:
-        await case.check(subject)
-    except AssertionError as error:
+        async with asyncio.timeout(HUNG_S):
+            await case.check(subject)
+    except (AssertionError, TimeoutError) as error:
         return f"{error!r}\n{subject.log}"
     return None
 
@@ -79,10 +82,10 @@ async def failure_of(case, subject):
     [(name, language) for name, case in CASES.items() for language in case.languages],
 )
 async def test_current_client_does_no_worse(name, language, trees, tmp_path):
+    """The previous release runs only after a failure, which it either excuses or dates."""
     case = CASES[name]
-    subjects = [Subject(language, tree, tmp_path / release) for release, tree in trees.items()]
-    failures = await asyncio.gather(*(failure_of(case, subject) for subject in subjects))
-    failure_by_release = dict(zip(trees, failures, strict=True))
-    passing = [release for release, failure in failure_by_release.items() if failure is None]
-    if passing or language not in case.lacking:
-        assert "current" in passing, f"passed in {passing}: {failure_by_release['current']}"
+    failure = await failure_of(case, Subject(language, trees["current"], tmp_path / "current"))
+    if failure is not None:
+        previous = Subject(language, trees["previous"], tmp_path / "previous")
+        assert await failure_of(case, previous), f"the previous release passes: {failure}"
+        assert language in case.lacking, failure

@@ -1,4 +1,4 @@
-"""The hand-over of a blocking call to the client's loop: results, Ctrl-C, timeouts and stops."""
+"""The hand-over of work to the client's loop: results, Ctrl-C, timeouts and stops."""
 
 import asyncio
 import gc
@@ -6,11 +6,11 @@ import signal
 import threading
 import weakref
 from concurrent.futures import CancelledError, ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from contextvars import ContextVar
 
 import pytest
-from tallyring import Client, TallyringError
+from tallyring import TallyringError
 from tallyring._host.background import Background
 
 trace = ContextVar("trace", default="none")
@@ -23,18 +23,13 @@ def background():
     loop.join()
 
 
-@pytest.mark.parametrize(
-    "call", [lambda game: game.top("cup"), lambda game: next(game.live("cup"))]
-)
-def test_interrupted_call_leaves_no_unawaited_coroutine(call, monkeypatch, recwarn):
+def test_interrupted_call_leaves_no_unawaited_coroutine(background, monkeypatch, recwarn):
     def interrupt(*_):
-        monkeypatch.undo()
         raise KeyboardInterrupt
 
-    with Client("http://127.0.0.1:1") as game, suppress(KeyboardInterrupt):
-        monkeypatch.setattr(Background, "_open_loop", interrupt)
-        call(game)
-        pytest.fail("the call was not interrupted")
+    monkeypatch.setattr(Background, "_open_loop", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        background.wait(lambda: asyncio.sleep(0))
     gc.collect()
     assert [str(each.message) for each in recwarn if each.category is RuntimeWarning] == []
 
@@ -85,14 +80,15 @@ def test_stop_releases_a_blocked_caller(background, has_begun, monkeypatch):
         loop_blocked.set()
         stopped.wait(10)
 
-    def note_scheduled():
+    def submit(coroutine):
+        job = Background.submit(background, coroutine)
         scheduled.set()
-        return nullcontext()
+        return job
 
     if not has_begun:
         background.submit(block_loop())
         assert loop_blocked.wait(10)
-    monkeypatch.setattr("tallyring._host.background._waiting_for_thread", note_scheduled)
+    monkeypatch.setattr(background, "submit", submit)
     with ThreadPoolExecutor() as threads:
         call = threads.submit(background.wait, hang, 10)
         assert (begun if has_begun else scheduled).wait(10)

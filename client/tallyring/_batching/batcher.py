@@ -12,20 +12,24 @@ A call is never resent while its batch is pending: a write would be reported as 
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from contextvars import Context
 from dataclasses import dataclass
+from functools import partial
 from time import monotonic
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
+from tallyring._host.scheduler import Outcome, Scheduler
+from tallyring._host.scheduling import PerScheduler
 from tallyring._http.regions import Call, is_regional
 from tallyring._http.transport import Guard
 from tallyring.errors import TallyringError, Unreachable, copy_of
 
 CALLS_MAX = 16  # per batch; agents queue a larger one behind other large requests
 REQUESTS_MAX = 2  # calls gather behind this many lone ones, so a pair of calls is never delayed
+
+# From encoding a call or decoding a response. Any other may come from a signal's handler.
+_INVALID_DATA = (ValueError, TypeError, LookupError, AttributeError, RecursionError)
 
 Result = TypeVar("Result")
 Part: TypeAlias = dict[str, Any]
@@ -38,9 +42,8 @@ SendBatch: TypeAlias = Callable[
 
 
 class _Waiter(NamedTuple):
-    call: Call
     part: Part
-    outcome: asyncio.Future[Any]
+    outcome: Outcome
 
 
 @dataclass(eq=False, slots=True)
@@ -51,30 +54,23 @@ class _Departure:
 
 
 class Batcher(Generic[Result]):
-    """Merges one kind of call, separately for each event loop.
+    """Merges one kind of call, separately for each scheduler.
 
     Args:
         hold_s: the longest that a call waits for others.
     """
 
     def __init__(self, send_batch: SendBatch[Result], hold_s: float) -> None:
-        self._send_batch, self._hold_s = send_batch, hold_s
-        self._queues: dict[tuple[asyncio.AbstractEventLoop, int], _Queue] = {}
+        self._queues = PerScheduler(partial(_Queue, send_batch=send_batch, hold_s=hold_s))
 
     async def run(
         self, call: Call, part: Part, send_alone: Callable[[], Awaitable[Result]], shard: int = 0
     ) -> Result:
         """Get a call's result from a batch or from `send_alone`. A batch has only one `shard`."""
-        key = asyncio.get_running_loop(), shard
-        queue = self._queues.get(key)
-        if queue is None:
-            for ended in [each for each in [*self._queues] if each[0].is_closed()]:
-                self._queues.pop(ended, None)
-            queue = self._queues[key] = _Queue(self._send_batch, self._hold_s)
-        if queue.is_gathering:
-            result: Result | None = await queue.gather(call, part)
-            if result is not None:
-                return result
+        queue = self._queues.get(shard)
+        result: Result | None = await queue.gather(call, part)
+        if result is not None:
+            return result
         departure = queue.depart()
         try:
             return await send_alone()
@@ -83,100 +79,110 @@ class Batcher(Generic[Result]):
 
 
 class _Queue:
-    """The departures of the latest calls that are in flight, and the calls that gather."""
+    """The departures of the latest calls that are in flight, and the batch that gathers."""
 
-    def __init__(self, send_batch: SendBatch[Any], hold_s: float) -> None:
-        self._send_batch, self._hold_s = send_batch, hold_s
-        self._loop = asyncio.get_running_loop()
+    def __init__(
+        self, scheduler: Scheduler, _shard: int, send_batch: SendBatch[Any], hold_s: float
+    ) -> None:
+        self._scheduler, self._send_batch, self._hold_s = scheduler, send_batch, hold_s
         self._recent = deque[_Departure](maxlen=REQUESTS_MAX)
-        self._waiters: list[_Waiter] = []
-        self._timer: asyncio.TimerHandle | None = None
-        self._batches: set[asyncio.Task[None]] = set()
+        self._gathering: _Batch | None = None
 
-    @property
-    def is_gathering(self) -> bool:
-        if self._waiters:
-            return True
-        return len(self._recent) == REQUESTS_MAX and self._loop.time() < self._recent[0].holds_until
-
-    def gather(self, call: Call, part: Part) -> asyncio.Future[Any]:
-        outcome = self._loop.create_future()
-        self._waiters.append(_Waiter(call, part, outcome))
-        if len(self._waiters) == CALLS_MAX:
-            self._release()
-        elif self._timer is None:
-            self._timer = self._loop.call_at(self._recent[0].holds_until, self._release)
-        return outcome
+    async def gather(self, call: Call, part: Part) -> Any:
+        """Return the call's result from a batch, or None if it must be sent alone."""
+        scheduler = self._scheduler
+        with scheduler.lock:
+            batch = self._gathering
+            is_first = batch is None
+            if batch is None:
+                if len(self._recent) < REQUESTS_MAX or self._recent[0].holds_until <= monotonic():
+                    return None
+                batch = self._gathering = _Batch(scheduler, call, self._recent[0].holds_until)
+            outcome = scheduler.outcome()
+            batch.waiters.append(_Waiter(part, outcome))
+            if len(batch.waiters) >= CALLS_MAX:
+                self._release(batch)
+        if is_first:
+            scheduler.start(self._send(batch), on_end=partial(self._end, batch))
+        result = await scheduler.follow(outcome, call.deadline)
+        if isinstance(result, TallyringError):
+            raise result
+        if result is None:
+            self._release(batch)  # its sender may be lost
+            batch.pass_on_failures(call)
+        return result
 
     def depart(self, calls: int = 1) -> _Departure:
-        departure = _Departure(self._loop.time() + self._hold_s)
-        self._recent.extend([departure] * calls)
+        departure = _Departure(monotonic() + self._hold_s)
+        with self._scheduler.lock:
+            self._recent.extend([departure] * calls)
         return departure
 
     def arrive(self, departure: _Departure) -> None:
-        is_recent = departure in self._recent
-        while departure in self._recent:
-            self._recent.remove(departure)
-        if is_recent and self._waiters and not self._loop.is_closed():
-            self._release()
+        with self._scheduler.lock:
+            is_recent = departure in self._recent
+            while departure in self._recent:
+                self._recent.remove(departure)
+            if is_recent and self._gathering is not None:
+                self._release(self._gathering)
 
-    def _release(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        waiters = [each for each in self._waiters if not each.outcome.cancelled()]
-        self._waiters, self._timer = [], None
-        if len(waiters) == 1:
-            waiters[0].outcome.set_result(None)
-        elif waiters:
-            batch = _Batch(waiters)
-            sending = self._send(batch, self.depart(len(waiters)))
-            # The current context has the trace and the baggage of only one of the callers.
-            task = self._loop.create_task(sending, context=Context())
-            self._batches.add(task)
-            task.add_done_callback(self._batches.discard)
-            task.add_done_callback(batch.send_rest_alone)
+    def _release(self, batch: _Batch) -> None:
+        """Close a batch to further calls, and wake its sender."""
+        with self._scheduler.lock:
+            if self._gathering is not batch:
+                return
+            self._gathering = None
+            if len(batch.waiters) > 1:
+                batch.departure = self.depart(len(batch.waiters))
+            self._scheduler.settle(batch.released, None)
 
-    async def _send(self, batch: _Batch, departure: _Departure) -> None:
-        try:
-            await batch.send(self._send_batch)
-        finally:
-            self.arrive(departure)
+    async def _send(self, batch: _Batch) -> None:
+        await self._scheduler.wait(batch.released, batch.holds_until - monotonic())
+        self._release(batch)
+        await batch.send(self._send_batch)
+
+    def _end(self, batch: _Batch) -> None:
+        """Let the calls that have no result continue alone."""
+        self._release(batch)
+        if batch.departure is not None:
+            self.arrive(batch.departure)
+        for waiter in batch.waiters:
+            self._scheduler.settle(waiter.outcome, None)
 
 
 class _Batch:
-    """Calls that share a request, which has the deadline of the oldest."""
+    """Calls that share a request, which has the deadline of the first."""
 
-    def __init__(self, waiters: Sequence[_Waiter]) -> None:
-        self._waiters = waiters
-        self._call = waiters[0].call.for_batch(monotonic())
+    def __init__(self, scheduler: Scheduler, first: Call, holds_until: float) -> None:
+        self._scheduler, self._call = scheduler, first.for_batch(monotonic())
+        self._is_outcome_unknown = False
+        self.holds_until, self.released = holds_until, scheduler.outcome()
+        self.waiters: list[_Waiter] = []
+        self.departure: _Departure | None = None
 
     async def send(self, send_batch: SendBatch[Any]) -> None:
+        self.waiters = [each for each in self.waiters if not each.outcome.done()]
+        if len(self.waiters) <= 1:
+            return
         outcomes: Sequence[object]
-        parts = [each.part for each in self._waiters]
+        parts = [each.part for each in self.waiters]
+        self._is_outcome_unknown = True
         try:
             outcomes = await send_batch(self._call, parts, self._guard)
         except TallyringError as error:
-            outcomes = [copy_of(error) if is_regional(error) else None for _ in self._waiters]
-        except asyncio.CancelledError:
-            self._call.note(Unreachable("the request was cancelled"))
-            raise
-        except Exception as error:  # noqa: BLE001 -- a call that caused it gets it again alone
-            self._call.note(Unreachable(f"the request failed: {error!r}"))
-            return
-        for waiter, outcome in zip(self._waiters, outcomes, strict=True):
-            if outcome is None or waiter.outcome.done():
-                continue
-            if isinstance(outcome, TallyringError):
-                waiter.outcome.set_exception(outcome)
-            else:
-                waiter.outcome.set_result(outcome)
+            outcomes = [copy_of(error) if is_regional(error) else None for _ in self.waiters]
+        except _INVALID_DATA:
+            return  # a call that caused it gets it again alone
+        self._is_outcome_unknown = False
+        for waiter, outcome in zip(self.waiters, outcomes, strict=True):
+            self._scheduler.settle(waiter.outcome, outcome)
 
-    def send_rest_alone(self, _task: object) -> None:
-        for waiter in self._waiters:
-            if not waiter.outcome.done():
-                waiter.call.continue_after(self._call)
-                waiter.outcome.set_result(None)
+    def pass_on_failures(self, call: Call) -> None:
+        """Prepare to send a call alone, after attempts that may have stored its write."""
+        if self._is_outcome_unknown:
+            call.note(Unreachable("its batch was interrupted"))
+        call.continue_after(self._call)
 
     async def _guard(self) -> None:
-        if any(each.outcome.cancelled() for each in self._waiters):
+        if any(each.outcome.cancelled() for each in self.waiters):
             raise TallyringError("a cancelled call must not be sent")

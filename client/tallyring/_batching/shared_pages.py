@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import NamedTuple, TypeAlias
 
 from tallyring._batching.page_rows import EncodedPage, PageDecoder, store
+from tallyring._host.scheduler import Outcome
+from tallyring._host.scheduling import PerScheduler, current
 from tallyring.answers import Page
 from tallyring.errors import TallyringError, copy_of
 
@@ -26,14 +27,15 @@ class _SharedPage(NamedTuple):
 
 class _Request(NamedTuple):
     began_at: float
-    followers: list[asyncio.Future[_SharedPage | None]]
+    followers: list[Outcome]  # each gets a _SharedPage, an error, or None to take over
 
 
 class Pages:
     """A client's top pages, by a key that identifies their request."""
 
-    def __init__(self) -> None:
-        self._requests: dict[tuple[asyncio.AbstractEventLoop, str], _Request] = {}
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._requests = PerScheduler[dict[str, _Request]](lambda _scheduler: {})
         self._kept: dict[str, _SharedPage] = {}
         self._decoder = PageDecoder()
 
@@ -42,40 +44,39 @@ class Pages:
         began_at = monotonic()
         if (kept := self._kept.get(key)) and began_at - kept.requested_at < max_age_s:
             return self._decoder.decode(kept.encoded, age_s=began_at - kept.received_at)
-        loop = asyncio.get_running_loop()
-        while may_share and (request := self._requests.get((loop, key))):
-            if began_at - request.began_at >= JOIN_S:
-                break
-            future: asyncio.Future[_SharedPage | None] = loop.create_future()
-            request.followers.append(future)
-            if shared := await future:
-                return self._take(key, shared, max_age_s)
-        request = _Request(began_at, [])
-        if may_share:
-            self._requests[loop, key] = request
+        scheduler, requests = current(), self._requests.get() if may_share else {}
+        while True:
+            with scheduler.lock:
+                request = requests.get(key)
+                if request is None or began_at - request.began_at >= JOIN_S:
+                    request = requests[key] = _Request(began_at, [])
+                    break
+                follower = scheduler.outcome()
+                request.followers.append(follower)
+            result = await scheduler.follow(follower, request.began_at + self._timeout_s)
+            if isinstance(result, TallyringError):
+                raise copy_of(result)
+            if result is not None:
+                return self._take(key, result, max_age_s)
+            with scheduler.lock:
+                if requests.get(key) is request:  # its call is lost
+                    del requests[key]
+        result = None  # if this call is cancelled, one of its followers takes over
         try:
-            encoded = await fetch(monotonic() - began_at)
+            result = _SharedPage(await fetch(monotonic() - began_at), began_at, monotonic())
         except TallyringError as error:
-            for follower in _waiting(request):
-                follower.set_exception(copy_of(error))
+            result = copy_of(error)
             raise
-        else:
-            shared = _SharedPage(encoded, began_at, monotonic())
-            for follower in _waiting(request):
-                follower.set_result(shared)
-            return self._take(key, shared, max_age_s)
         finally:
-            if self._requests.get((loop, key)) is request:
-                del self._requests[loop, key]
-            for follower in _waiting(request):  # this call was cancelled, so one takes over
-                follower.set_result(None)
+            with scheduler.lock:
+                if requests.get(key) is request:
+                    del requests[key]
+                for follower in request.followers:
+                    scheduler.settle(follower, result)
+        return self._take(key, result, max_age_s)
 
     def _take(self, key: str, shared: _SharedPage, max_age_s: float) -> Page:
         kept = self._kept.get(key)
         if max_age_s and (kept is None or kept.requested_at < shared.requested_at):
             store(self._kept, key, shared, KEPT_MAX)
         return self._decoder.decode(shared.encoded)
-
-
-def _waiting(request: _Request) -> list[asyncio.Future[_SharedPage | None]]:
-    return [each for each in request.followers if not (each.done() or each.get_loop().is_closed())]

@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import sys
-import threading
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
 from functools import partial
-from threading import TIMEOUT_MAX, Thread
-from typing import Any, Generic, TypeVar
+from threading import Thread
+from typing import Any, TypeVar
 
 from tallyring._host import process
+from tallyring._host.scheduling import context_for_loop, current, run_blocking
+from tallyring._host.timer import Expired, Timer
 
 T = TypeVar("T")
 PAUSE_S = 10.0  # the longest that a fork waits for a busy loop, and then for name resolution
-THREADS_MAX = 8  # for name resolution, and for `on_refused`
+CALLBACK_THREADS_MAX = 8
+NETWORK_THREADS_MAX = 64
 
 
 class Background:
@@ -42,11 +43,11 @@ class Background:
         process.pause_for_fork(self)
 
     def _after_fork(self) -> None:
-        self._lock = process.unpatched("_thread", "RLock")()  # a signal handler may call `close`
+        self._lock = process.new_reentrant_lock()  # a signal handler may call `close`
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: Thread | None = None
-        self.disk, self.callbacks = DaemonExecutor(1), DaemonExecutor(THREADS_MAX)
-        self._resolver = DaemonExecutor(THREADS_MAX)
+        self.disk, self.callbacks = DaemonExecutor(1), DaemonExecutor(CALLBACK_THREADS_MAX)
+        self._network = DaemonExecutor(NETWORK_THREADS_MAX, keeps_threads=False)
 
     @contextmanager
     def _paused(self) -> Iterator[None]:
@@ -66,7 +67,7 @@ class Background:
                 with suppress(RuntimeError):  # it has just closed
                     self._loop.call_soon_threadsafe(pause)
                     arrived.acquire(timeout=PAUSE_S)
-                self._resolver.wait_until_idle(PAUSE_S)
+            self._network.wait_until_idle(PAUSE_S)
             yield
 
     @property
@@ -80,44 +81,51 @@ class Background:
         return self._loop is not None and not self._is_stopped
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Start a coroutine from any thread."""
+        """Start a coroutine from any thread, in a copy of the caller's context."""
         process.notice_fork()
         with self._lock:
             try:
                 loop = self._open_loop()
-            except self._error_type:
+            except BaseException:
                 coroutine.close()
                 raise
-            return asyncio.run_coroutine_threadsafe(coroutine, loop)
+            return context_for_loop().run(asyncio.run_coroutine_threadsafe, coroutine, loop)
 
-    async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Await a coroutine from any event loop."""
-        return await asyncio.wrap_future(self.submit(coroutine))
+    def in_thread(self, function: Callable[[], T]) -> Future[T]:
+        """Start a blocking network call, such as a DNS lookup. This does not start the loop."""
+        return self._network.submit(function)
 
-    def wait(self, function: Callable[[], Awaitable[T]], timeout_s: float | None = None) -> T:
-        """Call an async function on the loop, in the caller's context, and block until it returns.
+    async def run(self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+        """Await a coroutine from any scheduler. It is cancelled with its caller.
 
         Raises:
-            TimeoutError: `timeout_s` elapsed. Like Ctrl-C, that cancels the call.
+            TimeoutError: `timeout_s` elapsed, which also cancels it.
             concurrent.futures.CancelledError: another thread stopped the loop.
         """
-        process.notice_fork()
+        job = self.submit(coroutine)
+        try:
+            return await current().result_of(job, None if timeout_s is None else Timer(timeout_s))
+        except BaseException as error:  # including Ctrl-C
+            with suppress(RuntimeError):  # the loop has closed
+                job.cancel()
+            if isinstance(error, Expired):
+                raise TimeoutError from None
+            raise
+        finally:
+            del job  # its error's traceback would otherwise refer back to it
+
+    def wait(
+        self, function: Callable[[], Coroutine[Any, Any, T]], timeout_s: float | None = None
+    ) -> T:
+        """Call an async function on the loop, and block until it returns. See `run` for errors."""
+        self.require_other_thread()
+        return run_blocking(self.run(function(), timeout_s))
+
+    def require_other_thread(self) -> None:
+        """Raise on the loop itself, which a blocking call might wait for."""
         if self.is_current:
             text = f"a blocking call is not possible on the {self._owner}'s own loop"
             raise self._error_type(text)
-        call = _BlockingCall(function)
-        try:
-            with self._lock:
-                loop = self._open_loop()
-                loop.call_soon_threadsafe(call.start, loop)
-            with _waiting_for_thread():
-                call.wait(timeout_s)
-        except BaseException:  # including Ctrl-C
-            if self._loop is not None:
-                with suppress(RuntimeError):  # it has closed
-                    self._loop.call_soon_threadsafe(call.cancel)
-            raise
-        return call.result()
 
     def stop(self) -> Future[None] | None:
         """Cancel what still runs. The result, if any, completes when the loop is closed."""
@@ -130,14 +138,9 @@ class Background:
         return self._closed
 
     def join(self) -> None:
-        """Stop, and block until the thread has exited.
-
-        Under gevent it polls. A thread that exits can take the wake-up of a patched lock with it,
-        so waiting for the future of `stop` might never end.
-        """
-        if self.stop() and _is_patched():
-            while self._until_closed.locked():
-                time.sleep(0.001)
+        """Stop, and block until the thread has exited."""
+        if closed := self.stop():
+            run_blocking(_result_of(closed))
         if self._thread is not None:
             self._thread.join()
 
@@ -150,10 +153,7 @@ class Background:
     def _start(self) -> asyncio.AbstractEventLoop:
         self._closed, created = Future[None](), process.unpatched("queue", "SimpleQueue")()
         self._closed.set_running_or_notify_cancel()
-        until_closed = self._until_closed = process.new_lock()
-        until_closed.acquire()
-        self._closed.add_done_callback(lambda _: until_closed.release())
-        executors = self._resolver, self.disk, self.callbacks
+        executors = self._network, self.disk, self.callbacks
         self._thread = _start_thread(partial(_serve, created.put, executors, self._closed))
         loop: asyncio.AbstractEventLoop | OSError = created.get()
         if isinstance(loop, OSError):
@@ -164,55 +164,8 @@ class Background:
         return loop
 
 
-class _BlockingCall(Generic[T]):
-    """A task whose caller waits on a plain lock. `start` and `cancel` run on the loop.
-
-    `run_coroutine_threadsafe` would add a second future, a condition variable and a turn of the
-    loop to every call. The coroutine is created on the loop, so Ctrl-C cannot leave it unawaited.
-    """
-
-    def __init__(self, function: Callable[[], Awaitable[T]]) -> None:
-        self._function = function
-        self._task: asyncio.Task[None] | None = None
-        self._result: T
-        self._error: BaseException | None = None
-        self._unfinished = threading.Lock()  # gevent replaces it with one that yields
-        self._unfinished.acquire()
-
-    def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._task = loop.create_task(self._run())
-        self._task.add_done_callback(self._cancelled_before_run)
-
-    def cancel(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-
-    def wait(self, timeout_s: float | None) -> None:
-        if not self._unfinished.acquire(timeout=-1 if timeout_s is None else timeout_s):
-            raise TimeoutError
-
-    def result(self) -> T:
-        if self._error is None:
-            return self._result
-        try:
-            raise self._error
-        finally:
-            self._error = None  # its traceback refers to this object, and to the client
-
-    async def _run(self) -> None:
-        assert self._task is not None
-        self._task.remove_done_callback(self._cancelled_before_run)
-        try:
-            self._result = await self._function()
-        except asyncio.CancelledError:
-            self._error = CancelledError()
-        except BaseException as error:  # noqa: BLE001 -- the caller gets it
-            self._error = error
-        self._unfinished.release()
-
-    def _cancelled_before_run(self, _task: object) -> None:
-        self._error = CancelledError()
-        self._unfinished.release()
+async def _result_of(job: Future[T]) -> T:
+    return await current().result_of(job)
 
 
 def _serve(
@@ -252,8 +205,8 @@ def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _start_thread(target: Callable[[], None]) -> Thread | None:
-    """Under gevent, a Thread is a greenlet, and the application would see its running loop."""
-    if _is_patched():
+    """A patched Thread is a greenlet, and the application would see its running loop."""
+    if process.greenlet_library():
         process.unpatched("_thread", "start_new_thread")(target, ())
         return None
     thread = Thread(target=target, name="tallyring", daemon=True)
@@ -261,23 +214,15 @@ def _start_thread(target: Callable[[], None]) -> Thread | None:
     return thread
 
 
-def _waiting_for_thread() -> AbstractContextManager[object]:
-    """Without a timer, gevent takes a wait for another thread for a deadlock."""
-    if not _is_patched():
-        return nullcontext()
-    timer: AbstractContextManager[object] = sys.modules["gevent"].Timeout(TIMEOUT_MAX)
-    return timer
-
-
-def _is_patched() -> bool:
-    monkey = sys.modules.get("gevent.monkey")
-    return bool(monkey and monkey.is_module_patched("threading"))
-
-
 class DaemonExecutor(ThreadPoolExecutor):
-    """Unlike its base class, which asyncio requires, it works at exit and under gevent."""
+    """Unlike its base class, which asyncio requires, it works at exit and with greenlets.
 
-    def __init__(self, threads_max: int) -> None:
+    Args:
+        keeps_threads: idle threads wait for `shutdown`, instead of exiting at once.
+    """
+
+    def __init__(self, threads_max: int, *, keeps_threads: bool = True) -> None:
+        self._keeps_threads = keeps_threads
         self._calls = process.unpatched("queue", "SimpleQueue")()
         self._lock = process.new_lock()
         self._threads_max, self._thread_count, self._call_count = threads_max, 0, 0
@@ -324,3 +269,7 @@ class DaemonExecutor(ThreadPoolExecutor):
         while call := self._calls.get():
             call()
             del call  # an idle thread must not keep its client alive
+            with self._lock:
+                if not self._keeps_threads and self._call_count < self._thread_count:
+                    self._thread_count -= 1
+                    return

@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import cache
 from importlib import import_module
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 from weakref import WeakSet, ref
 
 
@@ -35,17 +35,36 @@ _pid = os.getpid()
 _is_exiting = False
 
 
-def unpatched(module: str, name: str) -> Any:
-    """An attribute of the standard library, as it was before gevent replaced it."""
+def greenlet_library() -> Literal["gevent", "eventlet"] | None:
+    """The library that has patched sockets or threads, so that waits must yield to it."""
     monkey = sys.modules.get("gevent.monkey")
-    if monkey:
-        return monkey.get_original(module, name)
+    if monkey and any(map(monkey.is_module_patched, ("socket", "threading"))):
+        return "gevent"
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher and any(map(patcher.is_monkey_patched, ("socket", "thread"))):
+        return "eventlet"
+    return None
+
+
+def unpatched(module: str, name: str) -> Any:
+    """An attribute of the standard library, as it was before gevent or eventlet replaced it."""
+    library = greenlet_library()
+    if library == "gevent":
+        return sys.modules["gevent.monkey"].get_original(module, name)
+    if library == "eventlet":
+        return getattr(sys.modules["eventlet.patcher"].original(module), name)
     return getattr(sys.modules.get(module) or import_module(module), name)
 
 
 def new_lock() -> threading.Lock:
     """A lock between operating system threads. Its holder must not yield to another greenlet."""
     lock: threading.Lock = unpatched("_thread", "allocate_lock")()
+    return lock
+
+
+def new_reentrant_lock() -> threading.RLock:
+    """Like `new_lock`, for code that a signal's handler or a finalizer may enter again."""
+    lock: threading.RLock = unpatched("_thread", "RLock")()
     return lock
 
 

@@ -2,7 +2,8 @@
 
 A *call* is one request and all its attempts, which share a deadline. For each attempt, regions.py
 chooses the region, lanes.py waits until fewer attempts than its limit are in flight there, and
-exchange.py sends the request. The caller says whether a request is safe to repeat.
+exchange.py sends the request on a connection from pool.py. The caller says whether a request is
+safe to repeat. All of this serves both clients, because it waits only through a scheduler.
 
 Start with `Transport.answer` in transport.py, which runs that loop.
 """

@@ -1,6 +1,6 @@
 """How to reach a region: its normalized URL, its credentials and the environment's proxy.
 
-Credentials travel only in headers. aiohttp repeats the URLs that it is given in its errors.
+Credentials travel only in headers, so that an error which quotes a URL cannot reveal them.
 """
 
 from __future__ import annotations
@@ -9,28 +9,38 @@ import re
 from base64 import b64encode
 from collections.abc import Mapping
 from ipaddress import ip_address, ip_network
+from types import MappingProxyType
 from typing import NamedTuple
 from urllib.request import getproxies
 
 from yarl import URL
 
 SOCKS_SCHEMES = ("socks5", "socks5h")
+COMMON_HEADERS = {"User-Agent": "tallyring-client", "Accept-Encoding": "gzip"}
 
 
 class Endpoint(NamedTuple):
     """`url` is encoded, and has no credentials or final slash.
 
-    proxy: an HTTP proxy, without its credentials.
-    tunnel_headers: for that proxy's CONNECT request.
-    connector_proxy: a proxy that needs a connector of its own. It speaks SOCKS, or it has a
-        certificate that the region's context is not meant to verify.
+    server: its scheme, host and port.
+    prefix: precedes each request's path. A proxy without a tunnel needs the whole URL there.
+    headers: for every request.
+    proxy: has credentials only if it speaks SOCKS.
+    tunnel_headers: for an HTTP proxy's CONNECT request.
     """
 
     url: str
+    server: URL
+    prefix: str
     headers: Mapping[str, str]
     proxy: URL | None = None
-    tunnel_headers: Mapping[str, str] | None = None
-    connector_proxy: URL | None = None
+    tunnel_headers: Mapping[str, str] = MappingProxyType({})
+
+    @property
+    def bracketed_host(self) -> str:
+        """The server's host, as it is written before a port."""
+        host = self.server.raw_host or ""
+        return f"[{host}]" if ":" in host else host
 
     def __repr__(self) -> str:
         return f"Endpoint({self.url!r})"  # error trackers print the variables of a traceback
@@ -39,18 +49,18 @@ class Endpoint(NamedTuple):
 def endpoint_of(region_url: str, token: str | None) -> Endpoint:
     """Raises ValueError for an invalid URL. Credentials in the URL take the token's place."""
     url = _parsed(region_url)
-    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    server, proxy = url.origin(), _proxy_of(url)
+    base_url, path = str(url.with_user(None)).rstrip("/"), url.raw_path.rstrip("/")
+    headers = {"Host": str(server).partition("://")[2], **COMMON_HEADERS}
+    if token:
+        headers["Authorization"] = f"Bearer {token}"
     headers |= _login("Authorization", url)
-    base_url, proxy = str(url.with_user(None)).rstrip("/"), _proxy_of(url)
     if proxy is None or proxy.scheme in SOCKS_SCHEMES:
-        return Endpoint(base_url, headers, connector_proxy=proxy)
-    login, proxy = _login("Proxy-Authorization", proxy), proxy.with_user(None)
-    # A handshake names only its host, so on the region's own host the region's context applies.
-    has_own_tls = proxy.scheme == "https" and server_name(proxy) != server_name(url)
-    connector_proxy = proxy if has_own_tls else None
+        return Endpoint(base_url, server, path, headers, proxy)
+    login = _login("Proxy-Authorization", proxy)
     if url.scheme == "https":
-        return Endpoint(base_url, headers, proxy, login, connector_proxy)
-    return Endpoint(base_url, headers | login, proxy, None, connector_proxy)
+        return Endpoint(base_url, server, path, headers, proxy.origin(), login)
+    return Endpoint(base_url, server, base_url, headers | login, proxy.origin())
 
 
 def without_credentials(url: str) -> str:
@@ -81,7 +91,6 @@ def _login(header: str, url: URL) -> dict[str, str]:
 
 
 def _proxy_of(url: URL) -> URL | None:
-    """aiohttp's `trust_env` would do this on a thread for every request, and read `.netrc` too."""
     proxies = getproxies()
     address = proxies.get(url.scheme) or proxies.get("all")
     exceptions = [rule.strip() for rule in proxies.get("no", "").split(",")]

@@ -1,19 +1,22 @@
 """Bounds the attempts in flight, and queues the rest.
 
-Each event loop has one lane per region and kind of request, so a frozen region or a kind that waits
+Each scheduler has one lane per region and kind of request, so a frozen region or a kind that waits
 in the agent cannot take the places of the others. A place is held for one attempt only, and never
 while waiting for another place.
 """
 
 from __future__ import annotations
 
-import asyncio
 from bisect import insort
 from collections import deque
 from enum import Enum, auto
 from math import inf
 from operator import attrgetter
+from time import monotonic
 from typing import NamedTuple
+from weakref import ref
+
+from tallyring._host.scheduler import Outcome, Scheduler
 
 PLACES_MIN, PLACES_MAX = 16, 256
 GROWTH = 0.5  # the places that one response adds; each new place costs a handshake
@@ -49,7 +52,8 @@ _DELAYED_KINDS = frozenset({*WITH_AFTER.values(), Kind.RANKED_WRITE, Kind.REPLIC
 
 class _Waiter(NamedTuple):
     gives_up_at: float
-    admitted: asyncio.Future[bool]
+    holder: object
+    admitted: Outcome
 
 
 class Lane:
@@ -66,61 +70,55 @@ class Lane:
     silent_s: for how much of its own time the region has responded to none of the attempts.
     """
 
-    def __init__(self, places_min: int) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._places_min = places_min
-        self._places = float(places_min)
-        self._in_flight = 0
+    def __init__(self, scheduler: Scheduler, _url: str, kind: Kind) -> None:
+        self._scheduler = scheduler
+        self._places_min = PLACES_MAX if kind in _DELAYED_KINDS else PLACES_MIN
+        self._places = float(self._places_min)
+        # A signal's handler can raise before `leave`. The place is then freed with its holder.
+        self._holders: set[ref[object]] = set()
         self._waiters = deque[_Waiter]()  # sorted by time; may include some that have left
         self._losing_since = inf
         self._is_overloaded = False
         self._responded_at, self.silent_s = -inf, 0.0
 
-    async def enter(self, patience_s: float) -> bool:
-        """Take a place, which the caller must `leave`. False after `patience_s`, or `dismiss`."""
-        if not self._in_flight:  # what an idle lane has learned about its region is outdated
-            self._places, self.silent_s = self._places_min, 0.0
-        if self._in_flight < self._places and not self._waiters:
-            self._in_flight += 1
-            return True
-        if patience_s <= 0:
-            return False
-        waiter = _Waiter(self._loop.time() + patience_s, self._loop.create_future())
-        if self._waiters and waiter.gives_up_at < self._waiters[-1].gives_up_at:
-            insort(self._waiters, waiter, key=attrgetter("gives_up_at"))
-        else:
-            self._waiters.append(waiter)
-        expiry = self._loop.call_at(waiter.gives_up_at, _expire, waiter.admitted)
-        try:
-            is_admitted = await waiter.admitted
-        except asyncio.CancelledError:
-            if waiter.admitted.cancelled() or not waiter.admitted.result():
-                self._drop_oldest()
+    async def enter(self, holder: object, patience_s: float) -> bool:
+        """Take a place, which `holder` must `leave`. False after `patience_s`, or `dismiss`."""
+        with self._scheduler.lock:
+            if not self._holders:  # what an idle lane has learned about its region is outdated
+                self._places, self.silent_s = self._places_min, 0.0
+            if len(self._holders) < self._places and not self._waiters:
+                self._admit(holder)
+                return True
+            if patience_s <= 0:
+                return False
+            waiter = _Waiter(monotonic() + patience_s, holder, self._scheduler.outcome())
+            if self._waiters and waiter.gives_up_at < self._waiters[-1].gives_up_at:
+                insort(self._waiters, waiter, key=attrgetter("gives_up_at"))
             else:
-                self.leave()
-            raise
+                self._waiters.append(waiter)
+            self._admit_waiters()
+        is_admitted = False
+        try:
+            is_admitted = bool(await self._scheduler.wait(waiter.admitted, patience_s))
         finally:
-            expiry.cancel()
-        if not is_admitted:
-            self._drop_oldest()
+            if not is_admitted:
+                self.leave(holder)
         return is_admitted
 
-    def leave(self) -> None:
-        """Free a place."""
-        self._in_flight -= 1
-        self._drop_oldest()
-        while self._waiters and self._in_flight < self._places and not self._loop.is_closed():
-            waiter = self._waiters.pop() if self._is_overloaded else self._waiters.popleft()
-            if not waiter.admitted.done():
-                self._in_flight += 1
-                waiter.admitted.set_result(True)
-        self._reset_if_empty()
+    def leave(self, holder: object) -> None:
+        """Free the place of a holder, if it has one."""
+        with self._scheduler.lock:
+            self._holders.discard(ref(holder))
+            if self._waiters:
+                self._drop_oldest()
+                self._admit_waiters()
 
     def dismiss(self) -> None:
         """End every wait, so that the calls can choose another region."""
-        while self._waiters:
-            _expire(self._waiters.popleft().admitted)
-        self._reset_if_empty()
+        with self._scheduler.lock:
+            while self._waiters:
+                self._scheduler.settle(self._waiters.popleft().admitted, value=False)
+            self._reset_if_empty()
 
     @property
     def has_waiters(self) -> bool:
@@ -129,26 +127,36 @@ class Lane:
 
     def note_silence(self, own_s: float) -> None:
         """Note that an attempt has had no response for so much of the region's own time."""
-        self.silent_s = max(self.silent_s, min(own_s, self._loop.time() - self._responded_at))
+        self.silent_s = max(self.silent_s, min(own_s, monotonic() - self._responded_at))
 
     def note_response(self, *, is_busy: bool, was_loop_behind: bool) -> None:
         """Adjust the number of places to a response.
 
         Args:
             is_busy: the region reported an error of its own.
-            was_loop_behind: the attempt spent much of its time waiting for this event loop.
+            was_loop_behind: the attempt spent much of its time waiting for this process.
         """
-        self._responded_at, self.silent_s = self._loop.time(), 0.0
+        self._responded_at, self.silent_s = monotonic(), 0.0
         if is_busy:
             self._places = max(self._places - 1, self._places_min)
         elif self._waiters and not was_loop_behind:
             self._places = min(self._places + GROWTH, PLACES_MAX)
 
+    def _admit(self, holder: object) -> None:
+        self._holders.add(ref(holder, self._holders.discard))
+
+    def _admit_waiters(self) -> None:
+        while self._waiters and len(self._holders) < self._places:
+            waiter = self._waiters.pop() if self._is_overloaded else self._waiters.popleft()
+            if self._scheduler.settle(waiter.admitted, value=True):
+                self._admit(waiter.holder)
+        self._reset_if_empty()
+
     def _drop_oldest(self) -> None:
         """Remove the calls that have given up from the front of the queue."""
         while self._waiters and self._waiters[0].admitted.done():
             self._waiters.popleft()
-            now = self._loop.time()
+            now = monotonic()
             self._losing_since = min(self._losing_since, now)
             self._is_overloaded = now - self._losing_since >= LASTING_S
         self._reset_if_empty()
@@ -156,25 +164,3 @@ class Lane:
     def _reset_if_empty(self) -> None:
         if not self._waiters:
             self._losing_since, self._is_overloaded = inf, False
-
-
-def _expire(admitted: asyncio.Future[bool]) -> None:
-    if not admitted.done():
-        admitted.set_result(False)
-
-
-class Lanes:
-    """A client's lanes. They outlive their calls, so that a lone call need not build one."""
-
-    def __init__(self) -> None:
-        self._lanes: dict[tuple[asyncio.AbstractEventLoop, str, Kind], Lane] = {}
-
-    def of(self, url: str, kind: Kind) -> Lane:
-        """The running event loop's lane."""
-        key = asyncio.get_running_loop(), url, kind
-        lane = self._lanes.get(key)
-        if lane is None:
-            for ended in [each for each in [*self._lanes] if each[0].is_closed()]:
-                self._lanes.pop(ended, None)
-            lane = self._lanes[key] = Lane(PLACES_MAX if kind in _DELAYED_KINDS else PLACES_MIN)
-        return lane

@@ -8,7 +8,7 @@ from time import monotonic
 from typing import Any
 
 from tallyring._host.timer import Timer
-from tallyring._http.exchange import Connections, Request, Response
+from tallyring._http.exchange import Connections, OutOfTime, Request, Response
 from tallyring._http.regions import Call, Region
 from tallyring.errors import Unreachable
 
@@ -46,7 +46,7 @@ async def _would_delay_calls(connections: Connections, region: Region) -> bool:
         response = await connections.send(region.url, request, Timer(share_s=TIMEOUT_S))
     except Unreachable as error:
         return error.timed_out
-    except TimeoutError:
+    except OutOfTime:
         return True
     return _is_not_ready(response)
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 import os
 import platform
 import ssl
-from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
 
 from tallyring.errors import BadCertificate, Unreachable
 
@@ -27,8 +25,6 @@ _BUNDLES = (
     "/etc/ssl/cert.pem",
 )
 _PLAINTEXT_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
-
-Choose = Callable[[str | None], ssl.SSLContext]  # by the server's host name
 
 
 def default_context() -> ssl.SSLContext:
@@ -50,69 +46,60 @@ def default_context() -> ssl.SSLContext:
     return context
 
 
-def trusting(ca_file: str | os.PathLike[str]) -> ssl.SSLContext:
-    """Create a context that trusts only the certificates in a PEM file, and follows its changes."""
-    path = Path(ca_file).expanduser().absolute()
-    try:
-        current = _context_of(path.read_bytes())
-    except ssl.SSLError as error:
-        raise ValueError(f"ca_file: {ca_file} contains no valid PEM certificate") from error
-    except OSError as error:
-        raise ValueError(f"ca_file: cannot read {ca_file}: {error.strerror}") from error
+class Trust:
+    """Chooses the context of each new connection, from the client's `tls` or `ca_file`.
 
-    def reloaded(_host: str | None) -> ssl.SSLContext:
-        """OpenSSL cannot remove a certificate from a context, so a change needs a new one."""
-        nonlocal current
-        with suppress(OSError):  # an unusable file, such as a half-written one, changes nothing
-            current = _context_of(path.read_bytes())
-        return current
-
-    return _delegating_to(reloaded)
-
-
-def recognizable(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Wrap a context so that aiohttp uses it, whatever replaces `ssl.SSLContext` later.
-
-    aiohttp verifies nothing if its context is not an instance of `ssl.SSLContext`. gevent and
-    truststore replace that class, after which no older context is one.
+    Args:
+        is_needed: a region has TLS, so the default context is loaded now instead of during a call.
     """
-    return _delegating_to(lambda _host: context)
 
+    def __init__(
+        self,
+        tls: ssl.SSLContext | None,
+        ca_file: str | os.PathLike[str] | None,
+        *,
+        is_needed: bool,
+    ) -> None:
+        self._ca_path: Path | None = None
+        self._context: ssl.SSLContext | None = None
+        self._proxy_contexts: dict[ssl.SSLContext, ssl.SSLContext] = {}  # by the regions' context
+        if ca_file is not None:
+            if tls is not None:
+                raise ValueError("ca_file: cannot be combined with tls")
+            self._ca_path = Path(ca_file).expanduser().absolute()
+            try:
+                self._context = _context_of(self._ca_path.read_bytes())
+            except ssl.SSLError as error:
+                raise ValueError(f"ca_file: {ca_file} contains no valid PEM certificate") from error
+            except OSError as error:
+                raise ValueError(f"ca_file: cannot read {ca_file}: {error.strerror}") from error
+        elif not tls or tls is True:  # type: ignore[comparison-overlap]  # False still verifies
+            self._context = default_context() if is_needed else None
+        elif hasattr(tls, "wrap_bio"):  # `isinstance` fails after gevent's patch
+            self._context = tls
+        else:
+            raise TypeError("tls: expected an ssl.SSLContext; pass a file's path as ca_file")
 
-def behind_proxy(context: ssl.SSLContext | None, proxy_host: str) -> ssl.SSLContext:
-    """Use `context` for the regions. Their proxy may also have a publicly trusted certificate."""
-    for_proxy = default_context()
-    if context is None:
-        return for_proxy
-    with suppress(NotImplementedError):  # truststore cannot list the system's authorities
-        for authority in context.get_ca_certs(binary_form=True):
-            for_proxy.load_verify_locations(cadata=authority)
-    return _delegating_to(lambda host: for_proxy if host == proxy_host else context)
+    def context(self) -> ssl.SSLContext:
+        """For a region. It trusts the current content of `ca_file`."""
+        if self._ca_path is not None:
+            with suppress(OSError):  # an unusable file, such as a half-written one, changes nothing
+                # OpenSSL cannot remove a certificate from a context, so a change needs a new one.
+                self._context = _context_of(self._ca_path.read_bytes())
+        self._context = self._context or default_context()
+        return self._context
 
-
-def _delegating_to(choose: Choose) -> ssl.SSLContext:
-    context = _DelegatingContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.choose = choose
-    return context
-
-
-class _DelegatingContext(ssl.SSLContext):
-    """Leaves each handshake to the context that `choose` returns. It trusts nothing itself."""
-
-    choose: Choose
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> type[ssl.SSLContext]:  # type: ignore[override]
-        """`isinstance` also accepts this class, which is looked up at every check."""
-        return ssl.SSLContext
-
-    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
-        """Start a connection."""
-        return self.choose(kwargs.get("server_hostname")).wrap_bio(*args, **kwargs)
-
-    def get_ca_certs(self, binary_form: bool = False) -> Any:
-        """The authorities that it trusts now."""
-        return self.choose(None).get_ca_certs(binary_form)
+    def proxy_context(self) -> ssl.SSLContext:
+        """For a proxy, whose certificate is publicly trusted or from the regions' authority."""
+        of_regions = self.context()
+        context = self._proxy_contexts.get(of_regions)
+        if context is None:
+            context = default_context()
+            with suppress(NotImplementedError):  # truststore cannot list the system's authorities
+                for authority in of_regions.get_ca_certs(binary_form=True):
+                    context.load_verify_locations(cadata=authority)
+            self._proxy_contexts = {of_regions: context}
+        return context
 
 
 @lru_cache(maxsize=8)
@@ -125,14 +112,12 @@ def _context_of(content: bytes) -> ssl.SSLContext:
     return context
 
 
-def handshake_error(url: str, error: BaseException | None) -> Unreachable | None:
-    """Explain a request error that a failed TLS handshake caused."""
-    while error is not None:
-        if isinstance(error, ssl.SSLCertVerificationError):
-            cause = _CAUSES.get(error.verify_code, "was rejected")
-            text = f"the TLS certificate of {url} {cause} ({error.verify_message})"
-            return BadCertificate(text, definite=True)
-        if isinstance(error, ssl.SSLError) and getattr(error, "reason", "") in _PLAINTEXT_REASONS:
-            return Unreachable(f"{url} does not serve TLS; check its port", definite=True)
-        error = error.__cause__ or error.__context__
+def handshake_error(url: str, error: BaseException) -> Unreachable | None:
+    """Explain the error of a failed TLS handshake."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        cause = _CAUSES.get(error.verify_code, "was rejected")
+        text = f"the TLS certificate of {url} {cause} ({error.verify_message})"
+        return BadCertificate(text, definite=True)
+    if isinstance(error, ssl.SSLError) and getattr(error, "reason", "") in _PLAINTEXT_REASONS:
+        return Unreachable(f"{url} does not serve TLS; check its port", definite=True)
     return None

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import aclosing
 from copy import copy
 from functools import partial
 from math import inf
@@ -15,18 +13,27 @@ from types import MappingProxyType
 from typing import Any
 from urllib.parse import quote
 
-import aiohttp
 import msgspec
 
-from tallyring._host.timer import Timer
+from tallyring._host.background import Background
+from tallyring._host.scheduling import PerScheduler, current
+from tallyring._host.timer import Expired, Timer
 from tallyring._http.endpoints import without_credentials
-from tallyring._http.events import events_in
-from tallyring._http.exchange import Connections, Decode, OutOfTime, Request, Response, escaped
-from tallyring._http.lanes import Kind, Lane, Lanes
-from tallyring._http.probes import Submit, start_probes
+from tallyring._http.events import Events
+from tallyring._http.exchange import (
+    Connections,
+    Decode,
+    Exchange,
+    OutOfTime,
+    Request,
+    Response,
+    escaped,
+)
+from tallyring._http.lanes import Kind, Lane
+from tallyring._http.probes import start_probes
 from tallyring._http.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
 from tallyring._http.request_kinds import kind_of, redis_read_of
-from tallyring._http.tls import default_context
+from tallyring._http.tls import Trust
 from tallyring.answers import Written
 from tallyring.arguments import to_id
 from tallyring.batch_reads import region_failure, with_fallback
@@ -68,8 +75,8 @@ class Transport:
         urls: Sequence[str],
         token: str | None,
         timeout_s: float,
-        tls: ssl.SSLContext | None,
-        submit: Submit,
+        trust: Trust,
+        background: Background,
     ) -> None:
         for url in urls:
             if not url.startswith(("http://", "https://")):
@@ -82,13 +89,9 @@ class Transport:
         self._write_regions = [Region(region.url, takes_writes=True) for region in self._regions]
         self._timeout_s = timeout_s
         self._player_header: dict[str, str] = {}
-        if not tls or tls is True:  # type: ignore[comparison-overlap]  # False still verifies
-            tls = default_context() if any(url.startswith("https") for url in urls) else None
-        elif not hasattr(tls, "wrap_bio"):  # `isinstance` fails after gevent's patch
-            raise TypeError("tls: expected an ssl.SSLContext; pass a file's path as ca_file")
-        self._connections = Connections(token, tls)
-        self._lanes = Lanes()
-        self._submit = submit
+        self._connections = Connections(token, trust, background.in_thread)
+        self._lanes = PerScheduler(Lane)  # by URL and kind
+        self._submit = background.submit
 
     def for_player(self, player: Id) -> Transport:
         """A transport with the same connections and regions, whose requests name a player."""
@@ -182,17 +185,17 @@ class Transport:
                     await guard()
                 response = await self._attempt(call, lane, request)
             finally:
-                lane.leave()
+                lane.leave(call)
             if response is None:
                 continue
             document, error = _outcome(region, request, response)
             # A stale 404 may be about a member or board that other regions have by now.
             if call.ranks and _is_stale(response) and (not error or response.status == 404):
                 others = [each for each in self._regions if each is not region]
-                if current := await self._read_current(call, others, request):
-                    if isinstance(current[1], NotRanked):
-                        raise current[1]
-                    return with_fallback(path, current[1], document)
+                if fresh := await self._read_current(call, others, request):
+                    if isinstance(fresh[1], NotRanked):
+                        raise fresh[1]
+                    return with_fallback(path, fresh[1], document)
             if error is None:
                 call.succeeded(region, monotonic())
                 return document
@@ -210,13 +213,13 @@ class Transport:
             region, pause_s = call.next(monotonic())
             start_probes(call, self._connections, self._submit)
             if pause_s:
-                await asyncio.sleep(pause_s)
-            lane, queued_at = self._lanes.of(region.url, kind), monotonic()
-            if await lane.enter(call.left_s(queued_at) - call.reserve_s):
+                await current().sleep(pause_s)
+            lane, queued_at = self._lanes.get(region.url, kind), monotonic()
+            if await lane.enter(call, call.left_s(queued_at) - call.reserve_s):
                 if not region.backed_off_since(queued_at, monotonic()):
                     call.begin(monotonic())
                     return lane
-                lane.leave()
+                lane.leave(call)
             elif call.left_s(monotonic()) <= call.reserve_s:
                 raise call.note(_unsent(call, lane))
 
@@ -269,8 +272,8 @@ class Transport:
     async def _try_alternative(
         self, call: Call, region: Region, request: Request
     ) -> Response | None:
-        lane = self._lanes.of(region.url, kind_of(request))
-        if not await lane.enter(call.left_s(monotonic()) - call.reserve_s):
+        lane = self._lanes.get(region.url, kind_of(request))
+        if not await lane.enter(call, call.left_s(monotonic()) - call.reserve_s):
             return None
         now = monotonic()
         timer = Timer(call.left_s(now), ALTERNATIVE_S)
@@ -287,7 +290,7 @@ class Transport:
         else:
             return response
         finally:
-            lane.leave()
+            lane.leave(call)
         return None
 
     def _is_players_limit(self, error: TallyringError) -> bool:
@@ -320,25 +323,24 @@ class Transport:
             page_request = Request("GET", page_path, ANSWER_S, params)
             waits_s = SILENCE_S if including is None else call.share_s(left_s, monotonic())
             error: TallyringError = Unreachable(f"{region.name} closed the stream")
+            timer = Timer(inf, waits_s, partial(_divert_if_stalled, call, lane))
             try:
-                async with AsyncExitStack() as stack:
+                with Exchange(self._connections, region.url, request, timer) as exchange:
                     try:
-                        timer = Timer(inf, waits_s, partial(_divert_if_stalled, call, lane))
-                        opening = self._connections.open(region.url, request, timer)
-                        response = await stack.enter_async_context(opening)
+                        await exchange.start()
                     finally:
-                        lane.leave()
-                    events = await stack.enter_async_context(aclosing(self._events(call, response)))
-                    async for event in events:
-                        if event.get("event") == "top":
-                            newest = event.get("id", "")
-                            page = msgspec.json.decode(event["data"])
-                            yield page, after is None or including is not None
-                        elif (state := event.get("")) in STREAM_STATES:
-                            regions = moves.due(region, monotonic(), is_stale=state == "stale")
-                            if better := await self._read_current(call, regions, page_request):
-                                break
-            except TimeoutError:
+                        lane.leave(call)
+                    async with aclosing(self._events(call, exchange)) as events:
+                        async for event in events:
+                            if event.get("event") == "top":
+                                newest = event.get("id", "")
+                                page = msgspec.json.decode(event["data"])
+                                yield page, after is None or including is not None
+                            elif (state := event.get("")) in STREAM_STATES:
+                                regions = moves.due(region, monotonic(), is_stale=state == "stale")
+                                if better := await self._read_current(call, regions, page_request):
+                                    break
+            except OutOfTime:
                 error = _too_stale()
             except TallyringError as failure:
                 error = failure
@@ -350,47 +352,41 @@ class Transport:
             if including is not None:
                 late_at = monotonic() + wait_s
 
-    async def _events(
-        self, call: Call, response: aiohttp.ClientResponse
-    ) -> AsyncGenerator[dict[str, str]]:
+    async def _events(self, call: Call, exchange: Exchange) -> AsyncGenerator[dict[str, str]]:
         """Yield the events and comments of one region.
 
         Raises:
             Refused: it ended the stream, or it has no ranks and another region is available.
-            TimeoutError: it stopped reporting its state.
+            Expired: it stopped reporting its state.
         """
-        if not 200 <= response.status < 300:
-            async with asyncio.timeout(ANSWER_S):
-                content = await response.read()
-            raise error_of(response.status, response.headers, content)
-        region = call.region
+        if not 200 <= exchange.status < 300:
+            raise error_of(*await exchange.finish())
+        region, events = call.region, Events(exchange)
         stale: Refused | None = None
-        async with aclosing(events_in(response.content.iter_any())) as source:
-            while True:
-                wait_s = min(SILENCE_S, call.elsewhere_s(monotonic()) if stale else inf)
-                try:
-                    async with asyncio.timeout(wait_s):
-                        event = await anext(source, None)
-                except TimeoutError as silence:
-                    raise stale or silence from None
-                if event is None:
-                    return
-                name = event.get("event")
-                if name == "top":
-                    stale = None
-                    call.succeeded(region, monotonic())
-                elif name in ("stale", "end"):
-                    document = json.loads(event["data"])
-                    if name == "end":
-                        raise refusal(document, document["status"])
-                    # If no other region has ranks, the stream returns to the first at once.
-                    pause_s = ELSEWHERE_S if region is self._regions[0] else STALE_S
-                    stale = refusal(document, document["status"], pause_s)
-                yield event
+        while True:
+            wait_s = min(SILENCE_S, call.elsewhere_s(monotonic()) if stale else inf)
+            try:
+                event = await events.next(Timer(wait_s, step_s=SILENCE_S))
+            except Expired as silence:
+                raise stale or silence from None
+            if event is None:
+                return
+            name = event.get("event")
+            if name == "top":
+                stale = None
+                call.succeeded(region, monotonic())
+            elif name in ("stale", "end"):
+                document = json.loads(event["data"])
+                if name == "end":
+                    raise refusal(document, document["status"])
+                # If no other region has ranks, the stream returns to the first at once.
+                pause_s = ELSEWHERE_S if region is self._regions[0] else STALE_S
+                stale = refusal(document, document["status"], pause_s)
+            yield event
 
-    async def close(self) -> None:
+    def close(self) -> None:
         """Close the connections."""
-        await self._connections.close()
+        self._connections.close()
 
     def call(self, timeout_s: float, *, writes: bool = False, **options: Any) -> Call:
         """Start a call, whose deadline runs from now. `options` are those of `Call`."""

@@ -9,6 +9,7 @@ import threading
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import CancelledError
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -17,6 +18,7 @@ from typing import Any, ParamSpec, TypeVar
 
 from tallyring._host import process
 from tallyring._host.background import Background
+from tallyring._host.scheduling import current, is_blocking
 from tallyring._outbox.marks import MarkingSender, Send
 from tallyring._outbox.outbox import Inaccessible, Outbox
 from tallyring.answers import Written
@@ -103,6 +105,9 @@ class Delivery:
                     self._background.submit(_watch(weakref.ref(self), self._path is not None))
                     self._is_started = True
             process.finish_at_exit(self)
+        if is_blocking():
+            self.release_current_loop()
+            return
         loop = process.running_loop()
         self._application_loop = loop or self._application_loop
         # Flush when the main thread's loop ends. A loop in another thread may exist for only one
@@ -149,10 +154,10 @@ class Delivery:
         await self._on_disk(store)
         process.finish_if_exiting()
 
-    async def flush(self) -> None:
+    async def flush(self, timeout_s: float | None = None) -> None:
         """Wait until everything that was tallied or queued so far is sent."""
         if self._is_started:
-            await self._background.run(self._flush())
+            await self._background.run(self._flush(), timeout_s)
 
     async def rejected(self, *, discard: bool) -> list[Rejection]:
         """The entries that were rejected without `on_refused`. `discard` also removes them."""
@@ -163,7 +168,8 @@ class Delivery:
     async def close(self) -> None:
         """Flush for at most `timeout_s`, report unsent entries that no file stores, and close."""
         if self._is_started and self._background.is_running:
-            await asyncio.shield(asyncio.wrap_future(self._background.submit(self._close())))
+            with suppress(CancelledError):  # another caller has closed the client meanwhile
+                await current().result_of(self._background.submit(self._close()))
         self.is_closed = True
         self.tally.take(closing=True)
 
@@ -180,7 +186,7 @@ class Delivery:
             self._application_loop = None
 
     async def _on_disk(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        return await asyncio.wrap_future(self._background.disk.submit(function, *args, **kwargs))
+        return await current().result_of(self._background.disk.submit(function, *args, **kwargs))
 
     def _on_first_tally(self) -> None:
         self.start()
@@ -464,7 +470,7 @@ async def _flush_at_loop_end(reference: weakref.ref[Delivery]) -> None:
     """Flush without closing, because the program may use the client in another loop."""
     if (delivery := reference()) and delivery._is_started and not delivery.is_closed:
         delivery._application_loop = asyncio.get_running_loop()
-        await asyncio.shield(asyncio.wrap_future(delivery._background.submit(delivery._end_loop())))
+        await current().result_of(delivery._background.submit(delivery._end_loop()))
 
 
 async def _run_on(loop: asyncio.AbstractEventLoop | None, call: Coroutine[Any, Any, T]) -> T:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import ssl
 from collections.abc import AsyncGenerator, Iterable
@@ -18,8 +17,9 @@ from tallyring._batching.sender import Sender
 from tallyring._batching.shared_pages import Pages
 from tallyring._host import process
 from tallyring._host.background import Background
+from tallyring._host.scheduling import current
 from tallyring._http.request_kinds import is_write
-from tallyring._http.tls import trusting
+from tallyring._http.tls import Trust
 from tallyring._http.transport import Query, Transport, path_of
 from tallyring._outbox.delivery import Delivery, OnLate, OnRefused
 from tallyring.answers import Written
@@ -51,10 +51,6 @@ class BaseClient:
         retry_rate_limited: bool = True,
         merge: bool = True,
     ) -> None:
-        if ca_file is not None:
-            if tls is not None:
-                raise ValueError("ca_file: cannot be combined with tls")
-            tls = trusting(ca_file)
         self._clock = clock
         self._options: dict[str, Any] = {  # those that redirect.py keeps
             "token": token,
@@ -66,10 +62,11 @@ class BaseClient:
             "merge": merge,
         }
         urls = [urls] if isinstance(urls, str) else list(urls)
+        trust = Trust(tls, ca_file, is_needed=any(url.startswith("https") for url in urls))
         self._background = Background(TallyringError)
-        self._transport = Transport(urls, token, timeout_s, tls, self._background.submit)
+        self._transport = Transport(urls, token, timeout_s, trust, self._background)
         self._sender = Sender(self._transport, timeout_s, retry_rate_limited, merge=merge)
-        self._ranks, self._pages = BatchedRanks(self._transport, timeout_s), Pages()
+        self._ranks, self._pages = BatchedRanks(self._transport, timeout_s), Pages(timeout_s)
         self._merges_reads = merge
         self._outbox = None if outbox is None else Path(outbox)
         self._timeout_s, self._after_s = timeout_s, after_s
@@ -134,8 +131,7 @@ class BaseClient:
                 Without a file, only one flush reports them.
         """
         delivery = self._started()
-        async with asyncio.timeout(timeout_s):
-            await delivery.flush()
+        await delivery.flush(timeout_s)
         are_kept = self._outbox is not None
         if rejected := await delivery.rejected(discard=not are_kept):
             raise EntriesRejected(rejected, are_kept=are_kept)
@@ -158,9 +154,9 @@ class BaseClient:
             return
         process.notice_fork()
         await self._delivery.close()
-        await self._transport.close()
+        self._transport.close()
         if not self._background.is_current and (stopped := self._background.stop()):
-            await asyncio.wrap_future(stopped)
+            await current().result_of(stopped)
 
     async def __aenter__(self) -> Self:
         self._started()

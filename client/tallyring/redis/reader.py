@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Iterator
+from concurrent.futures import CancelledError
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache, partial
 from typing import Any, Self, TypeVar
 
 from tallyring._host.background import Background
-from tallyring._host.process import reset_after_fork
+from tallyring._host.process import notice_fork, reset_after_fork
 from tallyring.answers import Among, GroupSize, Page, Rank, RankedEntry
 from tallyring.arguments import to_id
-from tallyring.blocking import Blocking, iterates, waits
+from tallyring.blocking import Blocking, iterates, take, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TallyringError, TooStale, UnknownWindow
 from tallyring.ids import Id
@@ -294,6 +296,23 @@ class Reader(Blocking[AsyncReader]):
 
     def _after_fork(self) -> None:
         self._client = self._new_reader()
+
+    def close(self) -> None:
+        """Close the connections."""
+        notice_fork()
+        if self._background.is_running:
+            with suppress(CancelledError):  # another thread has closed it
+                self._wait(self._client.close)
+            self._background.join()
+
+    def _wait(self, function: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """redis-py needs an event loop."""
+        return self._background.wait(function)
+
+    def _iterate(self, items: AsyncGenerator[T]) -> Iterator[T]:
+        # After Ctrl-C the generator may still be running. The loop closes it once it is collected.
+        while item := self._wait(partial(take, items)):
+            yield from item
 
     top = waits(AsyncReader.top)
     rank = waits(AsyncReader.rank)

@@ -2,6 +2,10 @@
 
 import asyncio
 import gzip
+import os
+import re
+import signal
+import socket
 import zlib
 from base64 import b64encode
 from collections.abc import Callable
@@ -11,7 +15,8 @@ from typing import NamedTuple
 from tests.compatibility.clients.servers import response, server
 from tests.integration.fixtures.certificates import certificates
 
-PYTHON, TYPESCRIPT = "python", "typescript"
+PYTHON, BLOCKING, TYPESCRIPT = "python", "blocking", "typescript"
+BOTH_PYTHONS = PYTHON, BLOCKING
 PLAYED = ["ok", "ok", "ok"]
 
 
@@ -19,12 +24,12 @@ class Case(NamedTuple):
     """One row of the table.
 
     check: takes a `Subject`.
-    languages: those in which the case can be written.
+    languages: those in which the case can be written. Python's `Client` counts as one of its own.
     lacking: the languages in which no release has ever handled it.
     """
 
     check: Callable
-    languages: tuple = (PYTHON, TYPESCRIPT)
+    languages: tuple = (*BOTH_PYTHONS, TYPESCRIPT)
     lacking: tuple = ()
 
 
@@ -102,6 +107,58 @@ async def reconnects(client, *, has_tls):
         )
     assert outcomes == ["ok", "ok"]
     assert us.requests == []
+
+
+async def accepts_a_trickle(client):
+    async with server() as eu:
+        eu.pause_s = 0.002
+        assert await client.run("play", eu.url) == PLAYED
+    assert len(eu.requests) == len(PLAYED)
+
+
+async def ends_an_endless_trickle(trickle_from, client, *, has_tls=False):
+    """The response would take an hour, so only the call's deadline can end the program."""
+    issued, padding = certificates(client.folder), b" " * 360_000
+    tls = issued.valid if has_tls else None
+    async with server(lambda body: response(body + padding), tls) as eu:
+        eu.pause_s, eu.trickle_from = 0.01, trickle_from
+        outcomes = await client.run("once", eu.url, timeout_s=0.5, ca_file=issued.ca_file)
+    assert outcomes == ["Unreachable"]
+
+
+async def rejects_a_truncated_response(client):
+    def truncated(body):
+        return response(body + b" ", "Connection: close")[:-1]
+
+    async with server(truncated) as eu:
+        assert await client.run("once", eu.url) == ["Unreachable"]
+
+
+async def ignores_a_second_response(client):
+    async with server(lambda body: response(body) + response(b"{}", status="400 Bad")) as eu:
+        assert await client.run("play", eu.url) == PLAYED
+
+
+async def reads_a_rejection_during_an_upload(client):
+    async def reject(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(response(b"", "Connection: close", status="413 Too Large"))
+        await asyncio.sleep(0.2)
+        writer.close()
+
+    async with await asyncio.start_server(reject, "127.0.0.1", 0) as gateway:
+        url = f"http://127.0.0.1:{gateway.sockets[0].getsockname()[1]}"
+        assert await client.run("large_write", url) == ["TooLarge"]
+
+
+async def passes_a_stuck_name_and_a_dead_address(client):
+    """A listener whose backlog is full drops further connections without a response."""
+    dead = socket.create_server(("127.0.0.1", 0), backlog=0)
+    with dead, socket.create_connection(dead.getsockname()):
+        async with server() as us:
+            urls = "http://stuck.test:1", f"http://two.test:{us.port}"
+            outcomes = await client.run("resolved", *urls, dead_port=dead.getsockname()[1])
+    assert outcomes == PLAYED
 
 
 # Proxies
@@ -201,7 +258,7 @@ async def verifies(trust, program, client, **options):
 
 def under(patch, when, trust):
     check = partial(verifies, trust, "patched", patch=patch, when=when)
-    return Case(check, (PYTHON,))
+    return Case(check, (BLOCKING,))
 
 
 # Programs
@@ -238,6 +295,49 @@ async def sends_each_callers_token(client):
     assert all(each.members == [each.headers["x-caller"]] for each in eu.requests)
 
 
+async def survives_forks(client):
+    async with server() as eu:
+        assert await client.run("forked", eu.url) == ["ok"]
+    assert len(eu.requests) == 2 + 4 * 30, "no call needed a retry"
+
+
+async def signalled(program, expected, client, **options):
+    """A request that names a process is held until that process has had a signal."""
+
+    async def send_signal(request):
+        if named := re.search(r"signal(\d+)", f"{request.target} {request.members}"):
+            os.kill(int(named[1]), signal.SIGUSR1)
+            await asyncio.sleep(0.05)
+
+    async with server() as eu:
+        eu.prepare = send_signal
+        assert await client.run(program, eu.url, **options) == expected
+    assert len(eu.requests) <= 2, "no call was retried"
+
+
+async def stays_usable(client):
+    async with server() as eu:
+        assert await client.run("interrupted_anywhere", eu.url) == ["last", 1]
+
+
+async def serves_greenlets(patch, client):
+    """No response comes until several requests have arrived, so no wait may block the others."""
+    count, has_several = 400, asyncio.Event()
+
+    async def hold(_request):
+        if len(eu.requests) >= 3:
+            has_several.set()
+        await has_several.wait()
+
+    async with server() as eu:
+        eu.prepare = hold
+        url = eu.url.replace("127.0.0.1", "localhost")
+        assert await client.run("greenlets", url, patch=patch, count=count) == ["ok"]
+    written = [member for each in eu.requests if each.body for member in each.members]
+    assert len(written) == 3 * count, "no call needed a retry"
+    assert len(eu.writers) <= 256 + 2 * 16
+
+
 async def pickles(client):
     async with server() as eu:
         assert await client.run("pickled", eu.url) == ["not_ranked"]
@@ -261,9 +361,17 @@ CASES = {
     "redirect": Case(follows_no_redirect),
     "closed idle connection": Case(partial(reconnects, has_tls=False)),
     "closed idle TLS connection": Case(partial(reconnects, has_tls=True)),
+    "trickle": Case(accepts_a_trickle, BOTH_PYTHONS),
+    "endless headers": Case(partial(ends_an_endless_trickle, 0), BOTH_PYTHONS),
+    "endless body": Case(partial(ends_an_endless_trickle, 100), BOTH_PYTHONS),
+    "endless body in TLS": Case(partial(ends_an_endless_trickle, 100, has_tls=True), BOTH_PYTHONS),
+    "truncated response": Case(rejects_a_truncated_response, BOTH_PYTHONS),
+    "second response": Case(ignores_a_second_response, BOTH_PYTHONS),
+    "rejection during an upload": Case(reads_a_rejection_during_an_upload, BOTH_PYTHONS),
+    "stuck name, dead address": Case(passes_a_stuck_name_and_a_dead_address, BOTH_PYTHONS),
     "proxy": Case(uses_a_proxy, lacking=(TYPESCRIPT,)),
-    "tunnel": Case(partial(uses_a_tunnel, proxy_has_tls=False), (PYTHON,)),
-    "tunnel in TLS": Case(partial(uses_a_tunnel, proxy_has_tls=True), (PYTHON,)),
+    "tunnel": Case(partial(uses_a_tunnel, proxy_has_tls=False), BOTH_PYTHONS),
+    "tunnel in TLS": Case(partial(uses_a_tunnel, proxy_has_tls=True), BOTH_PYTHONS),
     "NO_PROXY with a name": Case(partial(bypasses_the_proxy, "a.test, localhost", "localhost")),
     "NO_PROXY with an IPv4 network": Case(partial(bypasses_the_proxy, "127.0.0.0/8", "127.0.0.1")),
     "NO_PROXY with an IPv6 network": Case(partial(bypasses_the_proxy, "::/64", "[::1]")),
@@ -281,10 +389,22 @@ CASES = {
     "gevent, ca_file": under("gevent", "after", "ca_file"),
     "gevent, tls": under("gevent", "after", "tls"),
     "gevent before the client, ca_file": under("gevent", "before", "ca_file"),
+    "eventlet, tls": under("eventlet", "after", "tls"),
+    "eventlet before the client, ca_file": under("eventlet", "before", "ca_file"),
+    "aiofastnet": Case(partial(verifies, "ca_file", "on_aiofastnet"), (PYTHON,)),
     "truststore, tls": under("truststore", "after", "tls"),
     "truststore after a call, ca_file": under("truststore", "after a call", "ca_file"),
     "slow ranks": Case(counters_pass_held_ranks),
     "close without await": Case(closes_after_unawaited_calls, (TYPESCRIPT,)),
     "token per caller": Case(sends_each_callers_token, (TYPESCRIPT,)),
+    "forks": Case(survives_forks, (BLOCKING,)),
+    "Ctrl-C": Case(partial(signalled, "interrupted", [True, "next"], error="Ctrl-C"), (BLOCKING,)),
+    "timeout from a signal": Case(
+        partial(signalled, "interrupted", [True, "next"], error="timeout"), (BLOCKING,)
+    ),
+    "call from a signal's handler": Case(partial(signalled, "reentered", [1, 1]), (BLOCKING,)),
+    "Ctrl-C anywhere": Case(stays_usable, (BLOCKING,)),
+    "greenlets of gevent": Case(partial(serves_greenlets, "gevent"), (BLOCKING,)),
+    "greenlets of eventlet": Case(partial(serves_greenlets, "eventlet"), (BLOCKING,)),
     "process pool": Case(pickles, (PYTHON,)),
 }

@@ -36,11 +36,13 @@ class Server:
 
     encode: turns a JSON body into the response's bytes.
     prepare: awaited with each request before the response.
+    pause_s: if set, responses are sent one byte at a time, from `trickle_from` on.
     tunnel_to: the port to which CONNECT leads. Without one, CONNECT is refused.
     """
 
     def __init__(self, encode):
         self.encode, self.prepare, self.tunnel_to = encode, None, None
+        self.pause_s, self.trickle_from = 0, 0
         self.requests, self.writers = [], set()
         self.url = self.port = None
 
@@ -60,9 +62,17 @@ class Server:
                 if self.prepare:
                     await self.prepare(request)
                 encoded = self._response_to(request)
-                writer.write(encoded)
+                await self._write(writer, encoded)
                 if encoded.startswith(b"HTTP/1.0") or b"Connection: close" in encoded:
                     return
+
+    async def _write(self, writer, encoded):
+        at_once = self.trickle_from if self.pause_s else len(encoded)
+        writer.write(encoded[:at_once])
+        for byte in encoded[at_once:]:
+            await asyncio.sleep(self.pause_s)
+            writer.write(bytes([byte]))
+            await writer.drain()
 
     def _response_to(self, request):
         if "unranked" in request.target:

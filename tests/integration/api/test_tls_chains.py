@@ -11,7 +11,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID as Purpose
-from tallyring._http.tls import trusting
+from tallyring._http.tls import Trust
 
 from agent import tls
 from agent.errors import ConfigError
@@ -136,7 +136,8 @@ def test_peers_trust_an_intermediate_without_its_root(tmp_path, sends_intermedia
 
 def test_python_client_trusts_an_intermediate_without_its_root(tmp_path):
     settings = mutual_settings(tmp_path, reissue(authority(), authority()))
-    assert handshake(trusting(settings.ca_file), Tls(settings).server()) is None
+    trust = Trust(None, settings.ca_file, is_needed=True)
+    assert handshake(trust.context(), Tls(settings).server()) is None
 
 
 @pytest.mark.skipif(NODE is None, reason="node is not installed")

@@ -75,7 +75,7 @@ LATE_TASK = """
 from tallyring._host.background import Background
 from tallyring._host.process import at_loop_end
 
-async def start_task():  # as the garbage collector does for a dropped client's session
+async def start_task():  # as the garbage collector does for a dropped async generator
     asyncio.create_task(asyncio.sleep(60))
 
 async def register():
@@ -129,25 +129,6 @@ except BadCertificate as error:
 def serving(tmp_path):
     """A server's TLS context, whose authority is in `ca.pem`."""
     return certificates(tmp_path).valid
-
-
-UNRECOGNIZED = """
-import tallyring._http.connector, ssl
-tallyring._http.connector.recognizable = lambda context: context
-game = Client(url, token="secret", timeout_s=60)
-ssl.SSLContext = type("Replaced", (ssl.SSLContext,), {})
-try:
-    game.request("GET", "/v1/ring", wait_max_s=0)
-except Unreachable as error:
-    print(error.definite, "not verified" in str(error))
-"""
-
-
-async def test_nothing_is_sent_if_the_http_library_skips_verification(run, serving):
-    async with scripted_region(serving) as impostor:
-        assert await run(UNRECOGNIZED, impostor.url) == ["True True"]
-    assert impostor.connections > 0
-    assert not impostor.paths
 
 
 async def pipe(reader, writer):

@@ -144,7 +144,7 @@ async def test_a_killed_process_leaves_its_outbox_to_the_next_one(
 async def test_live_tops_leave_connections_to_writes(links: Links) -> None:
     async with AsyncClient(links.ring["eu"].url) as game:
         written = await game.add("b", "ann")
-        tops = [game.live("b", after=written) for _ in range(101)]  # aiohttp allows 100 by default
+        tops = [game.live("b", after=written) for _ in range(101)]  # many pools allow only 100
         await asyncio.gather(*(anext(top) for top in tops))
         assert (await game.add("b", "ann")).score["all"] == 2
         await asyncio.gather(*(top.aclose() for top in tops))

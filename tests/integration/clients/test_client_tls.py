@@ -79,7 +79,7 @@ async def test_ca_files_as_editors_save_them(servers, tmp_path, encoding):
 
 async def test_new_connections_use_the_changed_ca_file(servers, tmp_path, monkeypatch):
     ca_file, agent, _ = servers
-    monkeypatch.setattr("tallyring._http.sessions.IDLE_S", 0)  # every request connects
+    monkeypatch.setattr("tallyring._http.pool.IDLE_S", 0)  # every request connects
     rotated = tmp_path / "ca.pem"
     rotated.write_bytes(OTHER_CA)
     async with AsyncClient(agent, ca_file=rotated) as game:
