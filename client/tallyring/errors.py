@@ -51,7 +51,9 @@ def _uninitialized(kind: type[TallyringError], args: tuple[object, ...]) -> Tall
 
 def copy_of(error: TallyringError) -> TallyringError:
     """An equal error for another caller, which shares no attribute or traceback with the first."""
-    copy = deepcopy(error)
+    copy = _uninitialized(type(error), error.args)
+    for name, value in vars(error).items():  # `deepcopy` is slow, and overload needs many copies
+        setattr(copy, name, value if isinstance(value, bool) else deepcopy(value))
     copy.__cause__ = error.__cause__
     return copy
 
@@ -74,7 +76,7 @@ class BadCertificate(Unreachable):
 
 
 class Overloaded(Unreachable):
-    """This client had more calls than it could send in time, and this one was still waiting."""
+    """This client had more calls than it could send in time, and did not send this one."""
 
 
 class Refused(TallyringError):

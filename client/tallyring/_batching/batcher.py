@@ -26,6 +26,8 @@ from tallyring._http.transport import Guard
 from tallyring.errors import TallyringError, Unreachable, copy_of
 
 CALLS_MAX = 16  # per batch; agents queue a larger one behind other large requests
+# Behind many unfinished batches, larger ones make calls cheaper, which clears the backlog sooner.
+BACKLOG_BATCHES, BACKLOG_CALLS_MAX = 16, 64
 REQUESTS_MAX = 2  # calls gather behind this many lone ones, so a pair of calls is never delayed
 
 # From encoding a call or decoding a response. Any other may come from a signal's handler.
@@ -61,7 +63,7 @@ class Batcher(Generic[Result]):
     """
 
     def __init__(self, send_batch: SendBatch[Result], hold_s: float) -> None:
-        self._queues = PerScheduler(partial(_Queue, send_batch=send_batch, hold_s=hold_s))
+        self._queues = PerScheduler(lambda scheduler, _shard: _Queue(scheduler, send_batch, hold_s))
 
     async def run(
         self, call: Call, part: Part, send_alone: Callable[[], Awaitable[Result]], shard: int = 0
@@ -81,12 +83,11 @@ class Batcher(Generic[Result]):
 class _Queue:
     """The departures of the latest calls that are in flight, and the batch that gathers."""
 
-    def __init__(
-        self, scheduler: Scheduler, _shard: int, send_batch: SendBatch[Any], hold_s: float
-    ) -> None:
+    def __init__(self, scheduler: Scheduler, send_batch: SendBatch[Any], hold_s: float) -> None:
         self._scheduler, self._send_batch, self._hold_s = scheduler, send_batch, hold_s
         self._recent = deque[_Departure](maxlen=REQUESTS_MAX)
         self._gathering: _Batch | None = None
+        self._unfinished_batches = 0
 
     async def gather(self, call: Call, part: Part) -> Any:
         """Return the call's result from a batch, or None if it must be sent alone."""
@@ -98,9 +99,11 @@ class _Queue:
                 if len(self._recent) < REQUESTS_MAX or self._recent[0].holds_until <= monotonic():
                     return None
                 batch = self._gathering = _Batch(scheduler, call, self._recent[0].holds_until)
+                self._unfinished_batches += 1
             outcome = scheduler.outcome()
             batch.waiters.append(_Waiter(part, outcome))
-            if len(batch.waiters) >= CALLS_MAX:
+            has_backlog = self._unfinished_batches > BACKLOG_BATCHES
+            if len(batch.waiters) >= (BACKLOG_CALLS_MAX if has_backlog else CALLS_MAX):
                 self._release(batch)
         if is_first:
             scheduler.start(self._send(batch), on_end=partial(self._end, batch))
@@ -144,6 +147,8 @@ class _Queue:
     def _end(self, batch: _Batch) -> None:
         """Let the calls that have no result continue alone."""
         self._release(batch)
+        with self._scheduler.lock:
+            self._unfinished_batches -= 1
         if batch.departure is not None:
             self.arrive(batch.departure)
         for waiter in batch.waiters:
@@ -166,6 +171,7 @@ class _Batch:
             return
         outcomes: Sequence[object]
         parts = [each.part for each in self.waiters]
+        self._call.size = len(parts)
         self._is_outcome_unknown = True
         try:
             outcomes = await send_batch(self._call, parts, self._guard)

@@ -17,8 +17,11 @@ from typing import NamedTuple
 from weakref import ref
 
 from tallyring._host.scheduler import Outcome, Scheduler
+from tallyring._http.backlog import Backlog
+from tallyring._http.regions import Call
 
 PLACES_MIN, PLACES_MAX = 16, 256
+CALLS_MAX = 4_096  # in flight, beyond which a lane of large batches does not grow
 GROWTH = 0.5  # the places that one response adds; each new place costs a handshake
 LASTING_S = 1.0  # for how long the oldest calls must keep giving up before the newest go first
 
@@ -52,7 +55,7 @@ _DELAYED_KINDS = frozenset({*WITH_AFTER.values(), Kind.RANKED_WRITE, Kind.REPLIC
 
 class _Waiter(NamedTuple):
     gives_up_at: float
-    holder: object
+    holder: Call
     admitted: Outcome
 
 
@@ -75,13 +78,14 @@ class Lane:
         self._places_min = PLACES_MAX if kind in _DELAYED_KINDS else PLACES_MIN
         self._places = float(self._places_min)
         # A signal's handler can raise before `leave`. The place is then freed with its holder.
-        self._holders: set[ref[object]] = set()
+        self._holders: set[ref[Call]] = set()
         self._waiters = deque[_Waiter]()  # sorted by time; may include some that have left
+        self.backlog = Backlog()
         self._losing_since = inf
         self._is_overloaded = False
         self._responded_at, self.silent_s = -inf, 0.0
 
-    async def enter(self, holder: object, patience_s: float) -> bool:
+    async def enter(self, holder: Call, patience_s: float) -> bool:
         """Take a place, which `holder` must `leave`. False after `patience_s`, or `dismiss`."""
         with self._scheduler.lock:
             if not self._holders:  # what an idle lane has learned about its region is outdated
@@ -96,16 +100,19 @@ class Lane:
                 insort(self._waiters, waiter, key=attrgetter("gives_up_at"))
             else:
                 self._waiters.append(waiter)
+            self.backlog.calls += holder.size
             self._admit_waiters()
         is_admitted = False
         try:
             is_admitted = bool(await self._scheduler.wait(waiter.admitted, patience_s))
         finally:
+            with self._scheduler.lock:
+                self.backlog.calls -= holder.size
             if not is_admitted:
                 self.leave(holder)
         return is_admitted
 
-    def leave(self, holder: object) -> None:
+    def leave(self, holder: Call) -> None:
         """Free the place of a holder, if it has one."""
         with self._scheduler.lock:
             self._holders.discard(ref(holder))
@@ -129,7 +136,7 @@ class Lane:
         """Note that an attempt has had no response for so much of the region's own time."""
         self.silent_s = max(self.silent_s, min(own_s, monotonic() - self._responded_at))
 
-    def note_response(self, *, is_busy: bool, was_loop_behind: bool) -> None:
+    def note_response(self, call: Call, *, is_busy: bool, was_loop_behind: bool) -> None:
         """Adjust the number of places to a response.
 
         Args:
@@ -139,10 +146,13 @@ class Lane:
         self._responded_at, self.silent_s = monotonic(), 0.0
         if is_busy:
             self._places = max(self._places - 1, self._places_min)
-        elif self._waiters and not was_loop_behind:
+        elif self._waiters and not was_loop_behind and self._places * call.size < CALLS_MAX:
             self._places = min(self._places + GROWTH, PLACES_MAX)
+        if self._waiters:
+            with self._scheduler.lock:
+                self.backlog.note_response(call.size, self._places, self._responded_at)
 
-    def _admit(self, holder: object) -> None:
+    def _admit(self, holder: Call) -> None:
         self._holders.add(ref(holder, self._holders.discard))
 
     def _admit_waiters(self) -> None:
@@ -164,3 +174,4 @@ class Lane:
     def _reset_if_empty(self) -> None:
         if not self._waiters:
             self._losing_since, self._is_overloaded = inf, False
+            self.backlog.reset()

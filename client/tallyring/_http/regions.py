@@ -154,6 +154,7 @@ class Call:
         first: the name of a region to prefer to the first in the list.
 
     region: the region of the latest attempt.
+    size: how many of the application's calls it carries.
     reserve_s: a call stops waiting in a queue this long before its deadline. A later attempt would
         probably finish too late, and waste the agent's work.
     """
@@ -186,6 +187,7 @@ class Call:
         self._is_batch = False
         self._began_at = now
         self.region = self._regions[0]
+        self.size = 1
         self.reserve_s = min(timeout_s / 10, RESERVE_MAX_S)
 
     def for_batch(self, now: float) -> Call:
@@ -225,6 +227,10 @@ class Call:
     def left_s(self, now: float) -> float:
         """The time until the deadline."""
         return self.deadline - now
+
+    def fits(self, wait_s: float) -> bool:
+        """Whether a new call with this timeout could wait so long in a queue."""
+        return wait_s <= max(self._timeout_s - self.reserve_s, 0)
 
     def share_s(self, left_s: float, now: float) -> float:
         """This attempt's share of `left_s`, split evenly among the available regions."""

@@ -215,13 +215,15 @@ class Transport:
             if pause_s:
                 await current().sleep(pause_s)
             lane, queued_at = self._lanes.get(region.url, kind), monotonic()
+            if not call.fits(lane.backlog.wait_s):
+                raise call.note(_unsent(call, lane, "would time out"))
             if await lane.enter(call, call.left_s(queued_at) - call.reserve_s):
                 if not region.backed_off_since(queued_at, monotonic()):
                     call.begin(monotonic())
                     return lane
                 lane.leave(call)
             elif call.left_s(monotonic()) <= call.reserve_s:
-                raise call.note(_unsent(call, lane))
+                raise call.note(_unsent(call, lane, "timed out"))
 
     async def _attempt(self, call: Call, lane: Lane, request: Request) -> Response | None:
         """Send to `call.region`. If it does not respond, note that in `call` and return None."""
@@ -245,7 +247,7 @@ class Transport:
             else:
                 raise call.note(late) from None
         else:
-            _note_response(lane, response, timer)
+            _note_response(call, lane, response, timer)
             return response
         return None
 
@@ -281,7 +283,7 @@ class Transport:
             if region.needs_probe:  # it failed while this call waited
                 return None
             response = await self._connections.send(region.url, request, timer)
-            _note_response(lane, response, timer)
+            _note_response(call, lane, response, timer)
         except Unreachable:
             region.no_alternative(monotonic(), timed_out=False)
         except OutOfTime:
@@ -394,8 +396,9 @@ class Transport:
         return Call(regions, monotonic(), timeout_s=timeout_s, **options)
 
 
-def _note_response(lane: Lane, response: Response, timer: Timer) -> None:
-    lane.note_response(is_busy=response.status >= 500, was_loop_behind=timer.was_loop_behind)
+def _note_response(call: Call, lane: Lane, response: Response, timer: Timer) -> None:
+    is_busy = response.status >= 500
+    lane.note_response(call, is_busy=is_busy, was_loop_behind=timer.was_loop_behind)
 
 
 def _divert_if_stalled(call: Call, lane: Lane, own_s: float) -> None:
@@ -445,11 +448,11 @@ def _too_stale(
     return TooStale(document, 503, 1.0)
 
 
-def _unsent(call: Call, lane: Lane) -> Unreachable:
-    """The error of a call that waited for a place until its time was up."""
+def _unsent(call: Call, lane: Lane, fate: str) -> Unreachable:
+    """The error of a call that gets no place in time."""
     region = call.region
     is_silent = lane.silent_s >= STALLED_S or call.is_fair_try(lane.silent_s)
     if region.needs_probe or is_silent:
         return Unreachable(f"{region.name} did not respond to earlier requests", definite=True)
-    text = f"this client is overloaded: the call timed out in its queue for {region.name}"
+    text = f"this client is overloaded: the call {fate} in its queue for {region.name}"
     return Overloaded(text, definite=True)

@@ -117,6 +117,53 @@ async def test_the_http_library_does_not_repeat_a_request(run):
     assert requests == ["/a%20b?x=1&y=true&z=%C3%A9%26", "/drop"]
 
 
+TRACED = """
+from opentelemetry import propagate
+from opentelemetry.sdk.trace import TracerProvider
+
+with Client(url, timeout_s=60) as game:
+    print(game.request("GET", "/"))
+    with TracerProvider().get_tracer("game").start_as_current_span("match") as span:
+        print(f"{span.get_span_context().trace_id:032x}" in game.request("GET", "/"))
+"""
+
+
+@pytest.mark.parametrize("run", PYTHONS[:1], ids=["current"], indirect=True)
+async def test_a_request_joins_the_callers_trace(run):
+    async def respond(request):
+        return web.json_response(request.headers.get("traceparent"))
+
+    async with RawTestServer(respond) as server:
+        assert await run(TRACED, str(server.make_url(""))) == ["None", "True"]
+
+
+LINE_BREAK = """
+try:
+    Client(url, token="secret\\r\\nX-Admin: 1").request("GET", "/v1/ring", wait_max_s=0)
+except Unreachable as error:
+    print(error.definite, "line break" in str(error), "secret" in str(error))
+"""
+
+
+async def test_a_token_cannot_add_a_header(run):
+    async with scripted_region() as eu:
+        assert await run(LINE_BREAK, eu.url) == ["True True False"]
+    assert not eu.paths
+
+
+THREADS = """
+import threading
+game = Client(url, timeout_s=60)
+game.rank("b", "ann", after=game.add("b", "ann"))
+print(next(game.live("b")).total, threading.active_count())
+"""
+
+
+async def test_blocking_calls_start_no_thread(run):
+    async with scripted_region() as eu:
+        assert await run(THREADS, eu.url) == ["1 1"]
+
+
 SECURE = """
 try:
     print(Client(url, token="secret", timeout_s=60).add("b", "ann").member)

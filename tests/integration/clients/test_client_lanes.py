@@ -80,6 +80,21 @@ async def test_an_event_loop_that_ends_with_waiting_calls_keeps_no_places():
         assert eu.paths["held"] == PLACES_MIN
 
 
+async def test_concurrent_threads_share_batches_and_get_their_own_results():
+    def play(number):
+        return game.add("b", number).member, game.rank("b", number).rank, game.top("b").total
+
+    loop, count = asyncio.get_running_loop(), 20 * THREADS
+    async with scripted_region() as eu:
+        eu.delay_s = 0.01
+        with Client(eu.url, timeout_s=600) as game, ThreadPoolExecutor(THREADS) as threads:
+            plays = (loop.run_in_executor(threads, play, number) for number in range(count))
+            results = await asyncio.gather(*plays)
+    assert results == [(str(number), 1, 1) for number in range(count)]
+    assert eu.stored == {str(number): 1 for number in range(count)}
+    assert eu.paths.total() < 2 * count
+
+
 async def test_a_probe_outlives_the_event_loop_of_the_call_that_started_it(monkeypatch):
     """Some hosts run each request in a new event loop."""
 

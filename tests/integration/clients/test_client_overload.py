@@ -9,11 +9,12 @@ import ssl
 import statistics
 from contextlib import AsyncExitStack, aclosing
 from datetime import UTC, datetime
+from functools import partial
 from typing import NamedTuple
 
 import pytest
 from tallyring import AsyncClient, Entry, Overloaded, TallyringError, TooStale, Unreachable
-from tallyring._batching.batcher import CALLS_MAX
+from tallyring._batching.batcher import BACKLOG_CALLS_MAX
 
 from cluster.commands.operations.certificate_authority import create_authority, issue
 from tests.integration.fixtures.scripted_region import scripted_region
@@ -136,10 +137,10 @@ async def test_a_burst_that_fits_succeeds(game, regions):
     assert us.connections == 0
 
 
-@pytest.mark.parametrize(("timeout_s", "merge"), [(TIMEOUT_S, False), (5, False), (5, True)])
+@pytest.mark.parametrize(("timeout_s", "merge"), [(TIMEOUT_S, False), (5, False), (2, True)])
 async def test_of_twice_as_many_writes_as_fit_the_rest_never_leave(regions, timeout_s, merge):
     eu, us = regions
-    fitting = CAPACITY_PER_S * timeout_s * (CALLS_MAX if merge else 1)
+    fitting = CAPACITY_PER_S * timeout_s * (BACKLOG_CALLS_MAX if merge else 1)
     async with AsyncClient([eu.url, us.url], timeout_s=timeout_s, merge=merge) as game:
         await asyncio.gather(*(game.request("GET", "/v1/ring") for _ in range(PLACES_MIN)))
         await game.add("b", "first")  # shows that there are no shards
@@ -167,6 +168,33 @@ async def test_under_lasting_overload_the_calls_that_succeed_are_prompt(regions)
     assert len(outcomes) - len(errors(outcomes)) == len(eu.stored) - 1 >= 0.8 * 10 * CAPACITY_PER_S
     late_waits = [each.wait_s for each in outcomes[-600:] if not each.error]
     assert statistics.median(late_waits) < 2
+
+
+@pytest.mark.parametrize("method", ["add", "rank"])
+async def test_merged_calls_recover_from_a_pause_at_80_percent_load(game, regions, method):
+    eu, _ = regions
+    eu.cost_per_call_s = COST_S / 16  # so a batch of 16 takes twice COST_S
+    loop = asyncio.get_running_loop()
+    await game.add("b", "first")  # shows that there are no shards
+    loop.call_later(1, eu.spend, 2)
+    outcomes = await offer(partial(getattr(game, method), "b"), 0.8 * 16 / (2 * COST_S), 7)
+    assert errors(outcomes) == []
+    assert outcomes[-1].wait_s < 0.5
+
+
+@pytest.mark.parametrize("merge", [False, True])
+async def test_calls_that_would_time_out_in_the_queue_are_rejected_early(regions, merge):
+    eu, _ = regions
+    capacity_per_s, seconds = 1_500 if merge else 150, 10
+    eu.cost_s, eu.cost_per_call_s = 0, 1 / capacity_per_s
+    async with AsyncClient(eu.url, timeout_s=4, merge=merge) as game:
+        await game.add("b", "first")
+        outcomes = await offer(partial(game.add, "b"), 2 * capacity_per_s, seconds)
+    succeeded = len(outcomes) - len(errors(outcomes))
+    assert succeeded >= 0.8 * capacity_per_s * seconds
+    overloaded = [each for each in outcomes if isinstance(each.error, Overloaded)]
+    assert all(each.error.definite for each in overloaded)
+    assert sum(each.wait_s < 1 for each in overloaded) > len(outcomes) / 10
 
 
 async def test_callers_with_shorter_timeouts_of_their_own_still_get_work_done(game):
