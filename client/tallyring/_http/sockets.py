@@ -10,9 +10,10 @@ import socket
 import ssl
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from ipaddress import ip_address
+from time import monotonic
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from yarl import URL
 
@@ -24,6 +25,7 @@ from tallyring._http.endpoints import server_name
 
 T = TypeVar("T")
 SOCKS_PORT = 1080
+SHARED_LOOKUP_S = 5.0  # for how long an unfinished DNS lookup also serves later connections
 
 InThread: TypeAlias = Callable[[Callable[[], Any]], Future[Any]]
 """Starts a function that cannot be interrupted, such as a DNS lookup, on another thread."""
@@ -131,12 +133,17 @@ class Tls:
             await self._inner.write(self._outgoing.read(), timer)
 
 
+class _Lookup(NamedTuple):
+    job: Future[Any]
+    shared_until: float
+
+
 class Dialer:
     """Opens the sockets of one scheduler."""
 
     def __init__(self, in_thread: InThread) -> None:
         self._in_thread = in_thread
-        self._lookups: dict[URL, Future[Any]] = {}  # concurrent calls share one
+        self._lookups: dict[URL, _Lookup] = {}
         self._last_addresses: dict[URL, Any] = {}  # those that accepted the latest connection
 
     async def connect(self, server: URL, timer: Timer) -> Socket:
@@ -181,13 +188,23 @@ class Dialer:
 
     async def _resolve(self, server: URL, timer: Timer) -> Any:
         getaddrinfo = process.unpatched("socket", "getaddrinfo")
-        look_up = partial(getaddrinfo, server.raw_host, server.port, type=socket.SOCK_STREAM)
-        with suppress(socket.gaierror):
-            return look_up(flags=socket.AI_NUMERICHOST)
+        host = server.raw_host or ""
+        look_up = partial(getaddrinfo, host, server.port, socket.AF_UNSPEC, socket.SOCK_STREAM)
+        if _is_address(host):
+            return look_up()
         lookup = self._lookups.get(server)
-        if lookup is None or lookup.done():
-            lookup = self._lookups[server] = self._in_thread(look_up)
-        return await current().result_of(lookup, timer)
+        if lookup is None or monotonic() > lookup.shared_until or lookup.job.done():
+            lookup = _Lookup(self._in_thread(look_up), monotonic() + SHARED_LOOKUP_S)
+            self._lookups[server] = lookup
+        return await current().result_of(lookup.job, timer)
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def _through_socks(proxy: URL, server: URL, timeout_s: float) -> Socket:

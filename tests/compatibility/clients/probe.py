@@ -145,7 +145,7 @@ async def resolved():
     resolve = socket.getaddrinfo
 
     def scripted(host, port, *arguments, **options):
-        if not host.endswith(".test") or options.get("flags") == socket.AI_NUMERICHOST:
+        if not host.endswith(".test"):
             return resolve(host, port, *arguments, **options)
         if host == "stuck.test":
             time.sleep(4)
