@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 import json
 import secrets
+import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from functools import partial
-from http.client import HTTPConnection
 from random import randrange
 from typing import Any, Generic, NamedTuple, TypeVar
 
@@ -23,6 +23,7 @@ import aiohttp
 import msgspec
 import urllib3
 from tallyring import AsyncClient, Client
+from tallyring._http.messages import ResponseReader, encode_request
 
 from bench.requests import member
 
@@ -133,21 +134,25 @@ def bare_urllib3(setup: Setup) -> Iterator[Calls[object]]:
 
 
 @contextmanager
-def bare_http_client(setup: Setup) -> Iterator[Calls[object]]:
-    """Call through `http.client`, with one kept connection per thread."""
-    own = threading.local()
+def bare_httptools(setup: Setup) -> Iterator[Calls[object]]:
+    """Call through a socket and the clients' own HTTP parser, with one connection per thread."""
+    own, host = threading.local(), setup.url.removeprefix("http://")
     with ExitStack() as connections:
 
         def send(method: str, path: str, body: bytes | None) -> object:
-            if not hasattr(own, "connection"):
-                connection = HTTPConnection(setup.url.removeprefix("http://"), timeout=60)
-                own.connection = connections.enter_context(closing(connection))
-            own.connection.request(method, path, body, _JSON if body else {})
-            response = own.connection.getresponse()
-            content = response.read()
+            if not hasattr(own, "socket"):
+                address, port = host.split(":")
+                connection = socket.create_connection((address, int(port)), timeout=60)
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                own.socket, own.response = connections.enter_context(connection), ResponseReader()
+            response, headers = own.response, {"Host": host, **(_JSON if body else {})}
+            response.reset()
+            own.socket.sendall(encode_request(method, path, headers, body or b""))
+            while not response.is_complete:
+                response.feed(own.socket.recv(2**16))
             if response.status != 200:
                 raise OSError(f"status {response.status}")
-            return json.loads(content)
+            return json.loads(b"".join(response.chunks))
 
         yield _blocking_calls(send, setup)
 
@@ -200,4 +205,4 @@ def _shared_by_threads(read: Callable[[], object], age_s: float) -> Callable[[],
 
 
 ASYNC_CALLERS = {"async": async_client, "aiohttp": bare_aiohttp}
-BLOCKING_CALLERS = {"threads": blocking_client, "urllib3": bare_urllib3, "http": bare_http_client}
+BLOCKING_CALLERS = {"threads": blocking_client, "urllib3": bare_urllib3, "http": bare_httptools}

@@ -39,7 +39,7 @@ CALLER_LABELS = {
     AIOHTTP: "aiohttp",
     THREADS: "Client",
     URLLIB3: "urllib3",
-    HTTP: "http.client",
+    HTTP: "httptools",
     TYPESCRIPT: "TypeScript client",
     NODE_HTTP: "node:http",
 }
