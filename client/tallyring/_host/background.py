@@ -19,7 +19,7 @@ from tallyring._host.timer import Expired, Timer
 T = TypeVar("T")
 PAUSE_S = 10.0  # the longest that a fork waits for a busy loop, and then for name resolution
 CALLBACK_THREADS_MAX = 8
-NETWORK_THREADS_MAX = 64
+RESOLVER_THREADS_MAX = 32
 
 
 class Background:
@@ -47,7 +47,7 @@ class Background:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: Thread | None = None
         self.disk, self.callbacks = DaemonExecutor(1), DaemonExecutor(CALLBACK_THREADS_MAX)
-        self._network = DaemonExecutor(NETWORK_THREADS_MAX, keeps_threads=False)
+        self._resolver = DaemonExecutor(RESOLVER_THREADS_MAX, keeps_threads=False)
 
     @contextmanager
     def _paused(self) -> Iterator[None]:
@@ -67,7 +67,7 @@ class Background:
                 with suppress(RuntimeError):  # it has just closed
                     self._loop.call_soon_threadsafe(pause)
                     arrived.acquire(timeout=PAUSE_S)
-            self._network.wait_until_idle(PAUSE_S)
+            self._resolver.wait_until_idle(PAUSE_S)
             yield
 
     @property
@@ -92,8 +92,8 @@ class Background:
             return context_for_loop().run(asyncio.run_coroutine_threadsafe, coroutine, loop)
 
     def in_thread(self, function: Callable[[], T]) -> Future[T]:
-        """Start a blocking network call, such as a DNS lookup. This does not start the loop."""
-        return self._network.submit(function)
+        """Start a DNS lookup on a thread that exits after it. This does not start the loop."""
+        return self._resolver.submit(function)
 
     async def run(self, coroutine: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Await a coroutine from any scheduler. It is cancelled with its caller.
@@ -153,7 +153,7 @@ class Background:
     def _start(self) -> asyncio.AbstractEventLoop:
         self._closed, created = Future[None](), process.unpatched("queue", "SimpleQueue")()
         self._closed.set_running_or_notify_cancel()
-        executors = self._network, self.disk, self.callbacks
+        executors = self._resolver, self.disk, self.callbacks
         self._thread = _start_thread(partial(_serve, created.put, executors, self._closed))
         loop: asyncio.AbstractEventLoop | OSError = created.get()
         if isinstance(loop, OSError):

@@ -71,5 +71,13 @@ class LoopScheduler(Scheduler):
             await self.loop.sock_sendall(sock, data)
 
     async def receive(self, sock: socket, timer: Timer) -> bytes:
+        """Always let other tasks run, or a loop of calls to a fast server could starve them."""
+        try:
+            data = sock.recv(RECEIVE_BYTES)
+        except BlockingIOError:
+            pass
+        else:
+            await asyncio.sleep(0)
+            return data
         with timer:
             return await self.loop.sock_recv(sock, RECEIVE_BYTES)

@@ -16,6 +16,7 @@ from urllib.request import getproxies
 from yarl import URL
 
 SOCKS_SCHEMES = ("socks5", "socks5h")
+SOCKS_PORT = 1080
 COMMON_HEADERS = {"User-Agent": "tallyring-client", "Accept-Encoding": "gzip"}
 
 
@@ -55,8 +56,10 @@ def endpoint_of(region_url: str, token: str | None) -> Endpoint:
     if token:
         headers["Authorization"] = f"Bearer {token}"
     headers |= _login("Authorization", url)
-    if proxy is None or proxy.scheme in SOCKS_SCHEMES:
-        return Endpoint(base_url, server, path, headers, proxy)
+    if proxy is None:
+        return Endpoint(base_url, server, path, headers)
+    if proxy.scheme in SOCKS_SCHEMES:
+        return Endpoint(base_url, server, path, headers, proxy.with_port(proxy.port or SOCKS_PORT))
     login = _login("Proxy-Authorization", proxy)
     if url.scheme == "https":
         return Endpoint(base_url, server, path, headers, proxy.origin(), login)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections import defaultdict, deque
 from contextlib import suppress
+from math import inf
 from time import monotonic
 from weakref import WeakSet
 
@@ -12,9 +13,10 @@ from tallyring._host.scheduler import Scheduler
 from tallyring._host.timer import Timer
 from tallyring._http.cookies import Cookies
 from tallyring._http.endpoints import SOCKS_SCHEMES, Endpoint
-from tallyring._http.messages import ResponseReader, encode_request
+from tallyring._http.messages import ResponseReader
 from tallyring._http.sockets import Dialer, InThread, Socket, Stream, Tls
 from tallyring._http.tls import Trust
+from tallyring._http.tunnels import open_http_tunnel, open_socks_tunnel
 
 IDLE_S = 5.0  # after which a connection is not reused; proxies close them soon after
 
@@ -42,11 +44,10 @@ class Pool:
 
         A request on a closed one would fail with an unknown outcome.
         """
-        idle, oldest_usable = self._idle[endpoint.url], monotonic() - IDLE_S
+        idle = self._idle[endpoint.url]
         while True:
             with self._lock:
-                while idle and idle[0].idle_since <= oldest_usable:
-                    idle.popleft().socket.close()
+                self._close_idle(until=monotonic() - IDLE_S)
                 if not idle:
                     return None
                 connection = idle.pop()
@@ -57,19 +58,18 @@ class Pool:
     async def open(self, endpoint: Endpoint, timer: Timer) -> Connection:
         """Connect to a region or its proxy, and verify every certificate on the way."""
         server, proxy = endpoint.server, endpoint.proxy
-        is_socks = proxy is not None and proxy.scheme in SOCKS_SCHEMES
-        if proxy is not None and is_socks:
-            sock = await self._dialer.connect_by_socks(proxy, server, timer)
-        else:
-            sock = await self._dialer.connect(proxy or server, timer)
+        sock = await self._dialer.connect(proxy or server, timer)
         stream: Stream = sock
         try:
-            if proxy is not None and proxy.scheme == "https":
-                stream = Tls(stream, self._trust.proxy_context(), proxy)
-                await stream.shake_hands(timer)
+            if proxy is not None:
+                if proxy.scheme == "https":
+                    stream = Tls(stream, self._trust.proxy_context(), proxy)
+                    await stream.shake_hands(timer)
+                if proxy.scheme in SOCKS_SCHEMES:
+                    await open_socks_tunnel(stream, endpoint, timer)
+                elif server.scheme == "https":
+                    await open_http_tunnel(stream, endpoint, timer)
             if server.scheme == "https":
-                if proxy is not None and not is_socks:
-                    await _open_tunnel(stream, endpoint, timer)
                 stream = Tls(stream, self._trust.context(), server)
                 await stream.shake_hands(timer)
         except BaseException:
@@ -96,18 +96,9 @@ class Pool:
             for sock in [*self._sockets]:
                 with suppress(OSError):
                     sock.shutdown(socket.SHUT_RDWR)
-            for idle in [*self._idle.values()]:
-                while idle:
-                    idle.pop().socket.close()
+            self._close_idle(until=inf)
 
-
-async def _open_tunnel(proxy: Stream, endpoint: Endpoint, timer: Timer) -> None:
-    address = f"{endpoint.bracketed_host}:{endpoint.server.port}"
-    headers = {"Host": address, **endpoint.tunnel_headers}
-    await proxy.write(encode_request("CONNECT", address, headers, b""), timer)
-    response = ResponseReader()
-    while not response.status:
-        response.feed(await proxy.read(timer))
-        timer.check()
-    if not 200 <= response.status < 300:
-        raise ConnectionError(f"the proxy refused the tunnel with status {response.status}")
+    def _close_idle(self, until: float) -> None:
+        for idle in [*self._idle.values()]:
+            while idle and idle[0].idle_since <= until:
+                idle.popleft().socket.close()

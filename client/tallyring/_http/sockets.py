@@ -1,4 +1,4 @@
-"""Opens TCP connections, directly or through a SOCKS proxy, and adds TLS to them.
+"""Opens TCP connections, and adds TLS to them.
 
 TLS runs in memory, through `SSLContext.wrap_bio`. So it works with every scheduler and inside a
 proxy's own TLS, and it uses the given context whatever has replaced `ssl.SSLContext` since.
@@ -24,11 +24,10 @@ from tallyring._host.timer import Expired, Timer
 from tallyring._http.endpoints import server_name
 
 T = TypeVar("T")
-SOCKS_PORT = 1080
 SHARED_LOOKUP_S = 5.0  # for how long an unfinished DNS lookup also serves later connections
 
 InThread: TypeAlias = Callable[[Callable[[], Any]], Future[Any]]
-"""Starts a function that cannot be interrupted, such as a DNS lookup, on another thread."""
+"""Starts a DNS lookup on another thread, because it has no timeout."""
 
 if TYPE_CHECKING:
     _PlainSocket = socket.socket
@@ -49,8 +48,8 @@ class Stream(Protocol):
 class Socket(_PlainSocket):
     """A non-blocking TCP socket."""
 
-    def __init__(self, family: int = -1, fileno: int | None = None) -> None:
-        super().__init__(family, fileno=fileno)
+    def __init__(self, family: int) -> None:
+        super().__init__(family)
         self.setblocking(False)
         self.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
@@ -169,12 +168,6 @@ class Dialer:
             timer.expect(patience_s)
         return await self._connect(server, final, timer)
 
-    async def connect_by_socks(self, proxy: URL, server: URL, timer: Timer) -> Socket:
-        """The proxy resolves the server's name, with `socks5://` as well as `socks5h://`."""
-        connecting = self._in_thread(partial(_through_socks, proxy, server, timer.patience_s))
-        connected: Socket = await current().result_of(connecting, timer)
-        return connected
-
     async def _connect(self, server: URL, address: Any, timer: Timer) -> Socket:
         family, *_, host_and_port = address
         sock = Socket(family)
@@ -205,16 +198,3 @@ def _is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def _through_socks(proxy: URL, server: URL, timeout_s: float) -> Socket:
-    from python_socks import ProxyError, ProxyType  # noqa: PLC0415 -- few programs need it
-    from python_socks.sync import Proxy  # noqa: PLC0415
-
-    port = proxy.port or SOCKS_PORT
-    socks = Proxy(ProxyType.SOCKS5, proxy.host or "", port, proxy.user, proxy.password, rdns=True)
-    try:
-        connected = socks.connect(server.raw_host or "", server.port or 0, timeout_s)
-    except (ProxyError, OSError) as error:
-        raise ConnectionError(f"through the SOCKS proxy: {error}") from error
-    return Socket(fileno=connected.detach())

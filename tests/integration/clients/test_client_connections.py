@@ -224,8 +224,9 @@ async def socks_proxy():
             writer.close()
             return
         writer.write(b"\1\0")
-        assert await reader.readexactly(4) == b"\5\1\0\3"  # connect to a host name
-        hosts.append((await field()).decode())
+        assert await reader.readexactly(3) == b"\5\1\0"  # connect
+        is_name = await reader.readexactly(1) == b"\3"
+        hosts.append((await field()).decode() if is_name else [*await reader.readexactly(4)])
         port = int.from_bytes(await reader.readexactly(2))
         from_agent, to_agent = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"\5\0\0\1" + bytes(6))
@@ -249,6 +250,12 @@ async def test_unclosed_clients_work_through_a_socks_proxy(run):
         url, proxy = eu.url.replace("127.0.0.1", "localhost"), f"socks5h://ann:p%40ss@{address}"
         assert await run(UNCLOSED, url, ALL_PROXY=proxy) == ["dropped", "1"] * 2
     assert (eu.stored["at exit"], set(hosts)) == (1, {"localhost"})
+
+
+async def test_a_socks_proxy_gets_an_ip_address_in_binary(run):
+    async with scripted_region() as eu, socks_proxy() as (address, hosts):
+        assert await run(SECURE, eu.url, ALL_PROXY=f"socks5://ann:p%40ss@{address}") == ["ann"]
+    assert hosts == [[127, 0, 0, 1]]
 
 
 FAILOVER = """
