@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import shutil
+import signal
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -30,8 +31,9 @@ CLIENTS = {
     "Python": (sys.executable, "-m", "bench.overload_client"),
     "TypeScript": ("node", "bench/overload_client.mjs"),
 }
-MULTIPLES = (1, 2, 10)  # of a client's capacity
-WARM_UP, CAPACITY, ARRIVALS = 2, 3, 10  # durations, in `scale.seconds`
+PAUSED_MULTIPLE = 0.8  # in this round the process is stopped once, as by a long garbage collection
+MULTIPLES = (PAUSED_MULTIPLE, 1, 2, 10)  # of a client's capacity
+WARM_UP, CAPACITY, ARRIVALS, PAUSE = 2, 3, 10, 1  # durations, in `scale.seconds`
 CONCURRENCY = 32
 MEMBERS = 1_000
 GRACE_S = 20.0  # after the last arrival: twice the clients' default timeout
@@ -88,20 +90,21 @@ async def overload(rig: Rig) -> AsyncIterator[Figure]:
         yield Figure(f"overload, {client}: capacity", "calls/s", (capacities[client],), note=note)
 
     seconds = ARRIVALS * rig.scale.seconds
-    for multiple in MULTIPLES:
+    for number, multiple in enumerate(MULTIPLES):
+        pause_s = PAUSE * rig.scale.seconds if multiple == PAUSED_MULTIPLE else 0
         for client, capacity in capacities.items():
-            board = f"{client.lower()}-{multiple}"
+            board = f"{client.lower()}-{number}"
             await workload.call(f"{url}/v1/boards/{board}", "PUT", workload.DEFINITION)
             arrivals = max(1, round(multiple * capacity * seconds))
             plan = replace(closed_loop, board=board, seconds=seconds, arrivals=arrivals)
-            offered = await run_round(CLIENTS[client], plan, rig.folder)
+            offered = await run_round(CLIENTS[client], plan, rig.folder, pause_s)
             stored = await _settled_total(url, board, pause_s=rig.scale.seconds / 2)
-            name = f"overload, {client} at {multiple}x"
+            name = f"overload, {client} at {multiple}x{' with a pause' if pause_s else ''}"
             for figure in round_figures(name, offered, capacity, stored):
                 yield figure if multiple <= AIMS_MULTIPLE_MAX else replace(figure, aim=None)
 
 
-async def run_round(command: Sequence[str], plan: Plan, folder: Path) -> Round:
+async def run_round(command: Sequence[str], plan: Plan, folder: Path, pause_s: float = 0) -> Round:
     """Run a client's process, and kill it if it is still running `GRACE_S` after its plan."""
     output_file = folder / "calls.jsonl"
     with output_file.open("w") as output:
@@ -110,13 +113,24 @@ async def run_round(command: Sequence[str], plan: Plan, folder: Path) -> Round:
         )
     try:
         with suppress(TimeoutError):
-            await asyncio.wait_for(process.wait(), plan.warm_up_s + plan.seconds + GRACE_S)
+            async with asyncio.timeout(plan.warm_up_s + plan.seconds + GRACE_S):
+                if pause_s:
+                    await asyncio.sleep(plan.warm_up_s + plan.seconds / 4)
+                    await _pause(process, pause_s)
+                await process.wait()
     finally:
         with suppress(ProcessLookupError):
             process.kill()
         status = await process.wait()
     complete_lines = output_file.read_text().split("\n")[:-1]
     return Round(plan, [Call(*json.loads(line)) for line in complete_lines], status)
+
+
+async def _pause(process: asyncio.subprocess.Process, seconds: float) -> None:
+    with suppress(ProcessLookupError):
+        process.send_signal(signal.SIGSTOP)
+        await asyncio.sleep(seconds)
+        process.send_signal(signal.SIGCONT)
 
 
 async def _settled_total(url: str, board: str, pause_s: float) -> int:
