@@ -249,6 +249,32 @@ local function anchored(step)
   return {stored, ahead, slices, tied}
 end
 
+local function key_at(set, position)
+  return call(RANGE, set.key, position, position, 'WITHSCORES')[2]
+end
+
+-- If ties may affect a member's rank or neighbors, replaces the part's rows with all that ties.py
+-- needs to order them. Of a longer tie than `tie_rows_max`, enough is read to show that it is one.
+local function add_whole_ties(part, step)
+  local set, tied, rows_max = step.home, part[TIED], step.tie_rows_max
+  local rows = part[SLICES][1] and part[SLICES][1][ROWS]
+  local has_tied_edge = rows and rows[4] and (rows[2] == rows[4] or rows[#rows] == rows[#rows - 2])
+  if tied > rows_max or (tied == 1 and not has_tied_edge) then
+    return
+  end
+  local first = count_better(set, part[OWN_KEY])
+  local last = first + tied - 1
+  if rows then
+    first, last = math.max(first - step.above, 0), math.min(last + step.below, set.size - 1)
+    local worst = key_at(set, last)
+    local worse = count_better(set, worst) + call('ZCOUNT', set.key, worst, worst)
+    first = math.max(first - rows_max, count_better(set, key_at(set, first)))
+    last = math.min(last + rows_max, worse - 1)
+  end
+  part[SLICES], step.kind = {slice(set, first, last)}, 'around'
+  part[5], part[6], part[7], part[HAS_WHOLE_TIES] = '', 0, 0, true -- it has no group
+end
+
 -- A number that never rises as a row gets worse, and is comparable between shards. It may be rounded.
 local function merit(set, key)
   local number
@@ -371,6 +397,9 @@ for i, fields in ipairs(steps) do
     part = anchored(step)
     if is_coarse and kind == 'around' and part and part[OWN_KEY] then
       part[TIED] = call('ZCOUNT', home.key, part[OWN_KEY], part[OWN_KEY])
+    end
+    if step.tie_rows_max > 0 and shard_count == 1 and not is_split and part and part[OWN_KEY] then
+      add_whole_ties(part, step)
     end
     parts[1] = part
   end

@@ -192,7 +192,9 @@ class Ranks:
             for at, (step, view) in enumerate(zip(steps, views, strict=True))
             if neighbors or view.tied > 1
         }
-        for at, view in zip(ordering, await asyncio.gather(*ordering.values()), strict=True):
+        pending = [*ordering.values()]
+        ordered = [await pending[0]] if len(pending) == 1 else await asyncio.gather(*pending)
+        for at, view in zip(ordering, ordered, strict=True):
             views[at] = view
         return views
 
@@ -361,7 +363,7 @@ def _batches(steps: Sequence[Step], shards: int) -> Iterator[tuple[list[Step], i
     batch: list[Step] = []
     batch_rows = 0
     for step in dict.fromkeys(steps):
-        rows = shards * _rows_of(step)
+        rows = shards * _rows_of(step) + (step.tie_rows_max if shards == 1 else 0)
         if batch and batch_rows + rows > ROWS_MAX:
             yield batch, batch_rows
             batch, batch_rows = [], 0

@@ -46,6 +46,7 @@ class Step(msgspec.Struct, frozen=True, gc=False):
     groups: the name, size and vacant seats of up to `below` groups that follow the value `subject`.
 
     The anchor is the row of the member `subject`, or else the one given by `score` and `tie`.
+    With `tie_rows_max`, a member's `rank` or `around` may also return whole ties up to that size.
 
     The first six kinds return one `StepResult` per script call, or none for an unranked member.
     """
@@ -58,6 +59,7 @@ class Step(msgspec.Struct, frozen=True, gc=False):
     score: int | None = None
     tie: int | None = None
     group: Selection | None = None
+    tie_rows_max: int = 0
 
     def at(self, composite: int, encoding: ScoreEncoding) -> Step:
         """Anchor the step at a composite, which is split because Lua has only 53 bits."""
@@ -91,12 +93,13 @@ class Slice(msgspec.Struct, gc=False):
 
 
 class StepResult(msgspec.Struct, gc=False):
-    """One script call's result for a step. The last three fields are set within a group.
+    """One script call's result for a step. `group` and its counts are set within a group.
 
     own_key: the sort key of the member, if this call looked it up.
     ahead: how many rows outrank the anchor.
     tied: in a coarse encoding, how many rows have the member's sort key. For `around` it is only
         a lower bound.
+    has_whole_ties: its only slice was extended to all ties that affect the step's rows.
     """
 
     own_key: bytes | Literal[False]
@@ -106,6 +109,7 @@ class StepResult(msgspec.Struct, gc=False):
     group: bytes = b""
     group_size: int = 0
     vacant_seats: int = 0
+    has_whole_ties: bool = False
 
 
 class Reading(msgspec.Struct):

@@ -2,7 +2,8 @@
 
 A sort key holds the time only to the second or the minute, so Redis orders a *tie* of equal keys by
 name. A read therefore fetches one more row on each side. Without a tie, that is all. Otherwise it
-reads whole ties, looks up their times and sorts them.
+reads whole ties, looks up their times and sorts them. For a member of a window with one shard, the
+script adds those ties to its first reply.
 
 A tie of more than TIE_ROWS_MAX members keeps the order of Redis, and the view is not `is_ordered`.
 That depends only on the tie, so adjacent pages agree on the order, and neither repeat nor omit a
@@ -14,6 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import groupby
+from operator import itemgetter
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -52,10 +54,11 @@ class TieBreaker:
         """
         if view.tied > TIE_ROWS_MAX:
             return replace(view if step.kind == "rank" else _cut(view, step), is_ordered=False)
-        if step.kind == "rank":
-            view = await read(_widened(step, view.tied))
-        elif not _is_large(step) and (cursor_ms is not None or _has_open_tie(view, step)):
-            view = await read(_widened(step, _full_margin(step)))
+        if not view.has_whole_ties:
+            if step.kind == "rank":
+                view = await read(_widened(step, view.tied))
+            elif not _is_large(step) and (cursor_ms is not None or _has_open_tie(view, step)):
+                view = await read(_widened(step, _full_margin(step)))
         if _has_tie(view.rows) or cursor_ms is not None:
             view = await self._sorted(board_window, view, step, cursor_ms)
         return _cut(view, step)
@@ -90,10 +93,11 @@ class TieBreaker:
         tie_times, is_ordered = dict[bytes, int](), True
         for tie in ties:
             tied = rows[tie.start : tie.stop]
-            if all(row[1] in times for row in tied):
+            known = {row[1]: times[row[1]] for row in tied if row[1] in times}
+            if len(known) == len(tied):
                 tied.sort(key=lambda row: (encoding.tie_key(times[row[1]]), row[1]))
                 rows[tie.start : tie.stop] = tied if encoding.low else tied[::-1]
-                tie_times.update((row[1], times[row[1]]) for row in tied)
+                tie_times |= known
             else:
                 is_ordered = False
         return replace(view, rows=rows, tie_times=tie_times, is_ordered=is_ordered)
@@ -119,9 +123,11 @@ class TieBreaker:
 
 def with_margin(step: Step) -> Step:
     """The step that also shows whether the outer rows are tied. A rank counts its tie instead."""
-    if step.kind == "rank":
-        return step
-    return _widened(step, _full_margin(step) if _is_large(step) else 1)
+    if step.kind != "rank":
+        if _is_large(step):
+            return _widened(step, _full_margin(step))
+        step = _widened(step, 1)
+    return step if step.home == NO_SHARD else replace(step, tie_rows_max=TIE_ROWS_MAX)
 
 
 def _full_margin(step: Step) -> int:
@@ -151,7 +157,7 @@ def _has_tie(rows: Sequence[Row]) -> bool:
 def _ties(rows: Sequence[Row]) -> list[range]:
     """The indexes of each run of rows with the same sort key."""
     ties, start = [], 0
-    for _, run in groupby(row[0] for row in rows):
+    for _, run in groupby(rows, itemgetter(0)):
         stop = start + len([*run])
         if stop - start > 1:
             ties.append(range(start, stop))

@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from agent.ranks.shard_set import rebuilding
 from agent.ranks.steps import Reading, Row, Slice, Step, StepResult
@@ -32,8 +33,9 @@ class View(msgspec.Struct):
     member_at: the index of the requested member's row; None if it is not ranked.
     exact: false if the ranks are estimates. The rows are then consecutive only within one shard.
     vacant_seats: the members of a division that are not ranked, such as banned ones.
-    tied, is_ordered, tie_times: see ties.py. They are as in `StepResult`,
-        whether all ties among the rows follow their exact times, and those times.
+    tied, has_whole_ties: as in `StepResult`.
+    is_ordered, tie_times: whether all ties among the rows follow their exact times, and those
+        times; see ties.py.
     """
 
     reading: Reading
@@ -46,6 +48,7 @@ class View(msgspec.Struct):
     group: str | None = None
     vacant_seats: int = 0
     tied: int = 0
+    has_whole_ties: bool = False
     is_ordered: bool = True
     tie_times: Mapping[bytes, int] = MappingProxyType({})
 
@@ -91,7 +94,10 @@ def view_of(reading: Reading, step: Step, parts: Sequence[StepResult]) -> View:
         view.tied += part.tied
         slices += part.slices
     own = (reading.composite(step.home, key), step.subject, step.home) if key else None
-    if step.kind in ("range", "around", "local_around"):
+    if parts[0].has_whole_ties:
+        view.has_whole_ties, count = True, len(slices[0].rows)
+        _select(view, replace(step, above=count, below=count), slices, own)
+    elif step.kind in ("range", "around", "local_around"):
         _select(view, step, slices, own)
     elif own:
         view.first, view.rows, view.ranks, view.member_at = ahead, (own,), (ahead + 1,), 0
