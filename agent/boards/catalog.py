@@ -190,7 +190,7 @@ class Board(CountedBoard):
         """Whether the ranks of a window, by its id, are computed on a timer."""
         if self.definition is not None and self.definition.rule_type.sketched:
             return True
-        return any(sliding.name == window for sliding in self.slidings)
+        return bool(self.slidings) and any(sliding.name == window for sliding in self.slidings)
 
     def window_names(self) -> list[str]:
         """The names of its windows, in the order of the definition."""

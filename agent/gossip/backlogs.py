@@ -50,7 +50,7 @@ class Backlogs:
         self._advanced_s: float | None = None  # unset until the first check or progress
         self._passes: dict[str, _Pass] = {}
         self._finished = set[str]()
-        self._has_ended = False
+        self.has_ended = False
         self._ignored_failures = 0
 
     def restart_after_pause(self) -> None:
@@ -60,7 +60,7 @@ class Backlogs:
 
     def record(self, peer: str, chunk: Chunk, read_lsn: int, requested_s: float) -> None:
         """Record a reply's last chunk, and the position in that log after merging it."""
-        if self._has_ended or peer in self._finished or requested_s < self._began_s:
+        if self.has_ended or peer in self._finished or requested_s < self._began_s:
             return
         end_lsn, length, before_lsn = self._passes.get(peer, _Pass(0, inf, read_lsn))
         if read_lsn > before_lsn:
@@ -80,8 +80,8 @@ class Backlogs:
         self._advanced_s = self._advanced_s or now_s
         is_stalled = now_s - self._advanced_s > self._patience_s
         if is_stalled or not any(self._is_awaited(name, link) for name, link in links.items()):
-            self._has_ended = True
-        return not self._has_ended
+            self.has_ended = True
+        return not self.has_ended
 
     def _is_awaited(self, peer: str, link: PeerConnection | None) -> bool:
         if peer in self._finished:

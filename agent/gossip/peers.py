@@ -384,6 +384,8 @@ class Peers:
         if self.queue.refusing:
             self.backlogs.restart()
             return bool(self.others())
+        if self.backlogs.has_ended:
+            return False
         return self.backlogs.remain({name: self.link_of(name) for name in self._peer_names()})
 
     def awaited_seeds(self) -> list[str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from agent.ranks.client import RankClient
 from agent.ranks.keys import (
@@ -74,11 +74,13 @@ class ConditionalWriter:
         """The end of a lease that begins now."""
         return self._now_ms() + self._lease_ms
 
-    def next(self) -> Watermark:
-        """The watermark after one more change, with the same LSN."""
+    def next(self, **fields: Any) -> Watermark:
+        """The watermark after one more change. Unless `fields` has another, it keeps its LSN."""
         batch, until_ms = self.watermark.batch + 1, self.lease_until_ms()
         self.is_stale |= self._is_behind_peers()
-        return replace(self.watermark, batch=batch, lease_until_ms=until_ms, is_stale=self.is_stale)
+        return replace(
+            self.watermark, batch=batch, lease_until_ms=until_ms, is_stale=self.is_stale, **fields
+        )
 
     async def read_watermarks(self) -> tuple[Fields, Fields]:
         """Read the live watermark and the draft."""
@@ -98,8 +100,7 @@ class ConditionalWriter:
 
     async def rename_log(self, log: int) -> None:
         """Write the new id of this agent's log into the watermark."""
-        moved = self.next()
-        moved = replace(moved, claim=replace(moved.claim, log=log))
+        moved = self.next(claim=replace(self.watermark.claim, log=log))
         change = Change()
         change.fields(self.client.keys.watermark, {"log": str(log)} | moved.steps_of())
         await self._apply(change, self._guards(), moved)

@@ -10,7 +10,6 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-import structlog
 from redis.exceptions import OutOfMemoryError
 
 from agent.boards.catalog import BoardWindow
@@ -28,8 +27,6 @@ from agent.ranks.keys import Claim, Fields, Watermark, least_as_of, least_vv
 from agent.ranks.scripts import Change
 from agent.store.recent import ROWS_MAX
 from agent.store.snapshot import SqliteSnapshot
-
-logger = structlog.get_logger()
 
 READ_ENTRIES_MAX = 5_000  # log entries per read; bounds the age of a batch
 DUE_CHANGES_MAX = 10  # per turn; requests are served between them
@@ -182,7 +179,7 @@ class Follower:
     async def end_rebuild(self) -> None:
         """End a full rebuild once every window that fits in Redis is complete."""
         if self._writer.watermark.is_rebuilding and self.windows.rebuild_queue.is_idle:
-            await self._writer.write(Change(), replace(self._writer.next(), is_rebuilding=False))
+            await self._writer.write(Change(), self._writer.next(is_rebuilding=False))
 
     async def catch_up(self) -> bool:
         """Write the log's next changes; returns whether they reach its head."""
@@ -229,18 +226,18 @@ class Follower:
             change = await self._policy_changes.apply_bans(changes.own, before, change)
         await self._write_last(change, changes, as_of)
         self._counts.clamped += changes.clamped
-        logger.debug("log_projected", lsn=changes.to, members=len(changes.members))
 
     async def _write_last(
         self, change: Change, changes: Changes, as_of: Mapping[str, int | None]
     ) -> None:
         """Write the last batch of `changes`, with the watermark that covers them."""
-        watermark = replace(self._writer.next(), lsn=changes.to)
         if changes.head:
             self._touched_s = asyncio.get_running_loop().time()
         head = changes.head and not self.windows.rebuild_queue.serves_stale
         if head:
-            watermark = replace(watermark, vv=changes.vv, as_of=as_of)
+            watermark = self._writer.next(lsn=changes.to, vv=changes.vv, as_of=as_of)
+        else:
+            watermark = self._writer.next(lsn=changes.to)
         await self._log_writer.write(change, watermark, head=head)
         if changes.head:
             self._reached_head(changes)

@@ -8,7 +8,6 @@ change is never mistaken for a complete one.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
 from itertools import chain, islice
 
 import structlog
@@ -164,7 +163,7 @@ class ProfileHash:
         await self._write_as_used(change)
 
     async def _write_as_used(self, change: Change) -> None:
-        await self._writer.write(change, replace(self._writer.next(), has_profiles=True))
+        await self._writer.write(change, self._writer.next(has_profiles=True))
 
     def _targets(self) -> list[str]:
         """The hashes that receive changes."""

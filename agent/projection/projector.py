@@ -289,9 +289,11 @@ class Projector:
             self.request_turn_of(self._holder_watermark.claim.agent)
         with self._pace.waiting(), suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while not self._includes(id_, lsn, stamp):
+                while True:
                     self.prioritise(id_)
                     await self.moved.wait()
+                    if self._includes(id_, lsn, stamp):
+                        return True
         return self._includes(id_, lsn, stamp)
 
     async def wait_for_turn(self) -> None:

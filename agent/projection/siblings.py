@@ -79,6 +79,8 @@ class Siblings:
 
     def are_ahead(self) -> bool:
         """Whether this agent still waits for writes that `read_reports` found missing."""
+        if not self._awaited:
+            return False
         now_s = asyncio.get_running_loop().time()
         return any(
             now_s < awaited.deadline_s and awaited.report.is_ahead_of(self._state(), name)

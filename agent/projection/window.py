@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import TypeAlias
 
@@ -121,6 +121,8 @@ class MaterialisedWindow:
     """A window of a board that has a sorted set in Redis.
 
     keys: builds the names of Redis keys.
+    id: the board's name and the window's id.
+    key, meta: the keys of the served sorted set, and of the hash that describes how to decode it.
     stored: whether its space is known to have cells.
     has_details: whether its sets have hashes of details.
     filling: its backfill; None if the set is complete.
@@ -151,21 +153,15 @@ class MaterialisedWindow:
     included: Included | None = None
     begun_s: float = -inf
     members: int | None = None
+    id: WindowId = field(init=False)
+    key: str = field(init=False)
+    meta: str = field(init=False)
 
-    @property
-    def id(self) -> WindowId:
-        """The board's name and the window's id."""
-        return self.board_window.board.name, self.board_window.redis_id
-
-    @property
-    def key(self) -> str:
-        """The key of the served sorted set."""
-        return self.keys.board(*self.id)
-
-    @property
-    def meta(self) -> str:
-        """The key of the meta hash, which describes how to decode the set."""
-        return self.keys.meta(*self.id)
+    def __post_init__(self) -> None:
+        """Derive the names, which stay the same when `board_window` is updated."""
+        self.id = self.board_window.board.name, self.board_window.redis_id
+        self.key = self.keys.board(*self.id)
+        self.meta = self.keys.meta(*self.id)
 
     def keys_of(self, set_key: str) -> tuple[str, ...]:
         """A sorted set's key, followed by the keys of its weights, group index and details."""

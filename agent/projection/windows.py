@@ -451,14 +451,14 @@ class MaterialisedWindows:
         A space needs its window even if its cells rank nobody, because reads take a space without
         one for a pending rebuild. Computed windows still include `before`.
         """
-        created = [window for space in spaces if (window := self._create_for(space, change))]
-        for name in sorted({window.id[0] for window in created}):  # an import creates hundreds
-            self._write_index(name, change)
-        for space in spaces:
-            board_window = self.policy.catalog.window_of(space)
-            if board_window is None:
-                continue
-            for sliding in self._sliding_over(board_window):
+        window_of = self.policy.catalog.window_of
+        board_windows = {space: placed for space in spaces if (placed := window_of(space))}
+        if missing := board_windows.keys() - self._by_space.keys():
+            created = [window for space in missing if (window := self._create_for(space, change))]
+            for name in sorted({window.id[0] for window in created}):  # an import creates hundreds
+                self._write_index(name, change)
+        for space, board_window in board_windows.items():
+            for sliding in self._sliding_over(board_window) if board_window.board.slidings else ():
                 self.fall_behind(sliding, before, change)
             window = self._window_for_change(space, change)
             if window is not None and board_window.board.scoring.sketched:
@@ -505,9 +505,16 @@ class MaterialisedWindows:
             if window is None:
                 continue
             name, keys = window.board_window.board.name, self._sets_of(window)
-            scope, pairs = window.board_window.scope, list[bytes]()
-            for row in self._update_indexes(window, keys, run, change):
-                if row.composite is None or (hides_any and hides(row.member, scope)):
+            rows = [*run]
+            pairs: list[bytes] = []
+            scope = window.board_window.scope if hides_any or name == COUNTERS else ""
+            hidden = {row.member for row in rows if hides(row.member, scope)} if hides_any else ()
+            for key in keys:
+                self.index(window, key, rows, change, hidden)
+            for row in rows:
+                if row.keeps_score:
+                    continue
+                if row.composite is None or row.member in hidden:
                     for key in keys:
                         change.remove(key, row.member)
                 else:
@@ -525,19 +532,6 @@ class MaterialisedWindows:
                 self.set_scores(window, key, pairs, change)
         return count
 
-    def _update_indexes(
-        self, window: MaterialisedWindow, keys: list[str], rows: Iterable[Projected], change: Change
-    ) -> Iterable[Projected]:
-        """Update the sets' group indexes and details; returns the members with new scores."""
-        if not window.board_window.definition.groups and not window.has_details:
-            return rows
-        rows, policy, scope = [*rows], self.policy, window.board_window.scope
-        suspects = rows if policy.bans or policy.erased else ()
-        hidden = {row.member for row in suspects if policy.hides(row.member, scope)}
-        for key in keys:
-            self.index(window, key, rows, change, hidden)
-        return [row for row in rows if not row.keeps_score]
-
     def index(
         self,
         window: MaterialisedWindow,
@@ -547,9 +541,10 @@ class MaterialisedWindows:
         hidden: Container[bytes] = (),
     ) -> None:
         """Add the steps that update a set's group index and details, before `set_scores`."""
-        if not rows:
+        groups = window.board_window.definition.groups
+        if not rows or not (groups or window.has_details):
             return
-        if window.board_window.definition.groups and not (window.regrouping and key == window.key):
+        if groups and not (window.regrouping and key == window.key):
             if window.board_window.day is not None:  # so that a purge finds every name in the set
                 rows = [row for row in rows if row.composite is not None]
             updates = index_updates(window.board_window, rows)

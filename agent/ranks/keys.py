@@ -11,6 +11,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeAlias, TypeVar
 
+import msgspec
+
 from agent.boards.catalog import BoardWindow
 from agent.boards.score_encoding import ScoreEncoding
 from agent.ranks.group_index import index_meta
@@ -193,9 +195,12 @@ def texts(fields: Fields) -> dict[str, str]:
     }
 
 
+_sorted_json = msgspec.json.Encoder(order="sorted").encode
+
+
 def as_of_text(as_of: Mapping[str, int | None]) -> str:
     """The text form of `as_of`, in the watermark and in a meta."""
-    return json.dumps(dict(as_of), sort_keys=True, separators=(",", ":"))
+    return _sorted_json(dict(as_of)).decode()
 
 
 def encoding_in(meta: Mapping[str, str]) -> ScoreEncoding:
@@ -272,7 +277,7 @@ class Watermark:
         """The fields that say what the ranks include; they move only at the head of the log."""
         vv = {f"{inc:x}": seq for inc, seq in self.vv.items()}
         return {
-            "vv": json.dumps(vv, sort_keys=True, separators=(",", ":")),
+            "vv": _sorted_json(vv).decode(),
             AS_OF: as_of_text(self.as_of),
         }
 

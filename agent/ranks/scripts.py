@@ -12,10 +12,12 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
+from operator import attrgetter
 from pathlib import Path
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgpack
+import msgspec
 from redis.exceptions import NoScriptError
 
 from agent.ranks.client import RankClient
@@ -67,7 +69,7 @@ HOLDING = Script("holding.lua")
 RANKS = Script("steps.lua", "lookups.lua", "group_ranks.lua", "ranks.lua")
 
 
-class _Step(NamedTuple):
+class _Step(msgspec.Struct):
     """A step of apply.lua.
 
     adds: whether it needs free memory.
@@ -77,6 +79,9 @@ class _Step(NamedTuple):
     keys: Sequence[Key]
     arguments: Sequence[Any]
     adds: bool
+
+
+_adds = attrgetter("adds")
 
 
 class Change:
@@ -173,9 +178,15 @@ class Change:
 
     def details(self, key: str, values: Mapping[bytes, bytes | None]) -> None:
         """Set members' fields in the details of a sorted set; None deletes one."""
-        deleted = [member for member, value in values.items() if value is None]
-        stored = [part for each in values.items() if each[1] is not None for part in each]
-        self._in_parts("HDEL", key + DETAILS_SUFFIX, deleted)
+        deleted: list[bytes] = []
+        stored: list[bytes] = []
+        for member, value in values.items():
+            if value is None:
+                deleted.append(member)
+            else:
+                stored += member, value
+        if deleted:
+            self._in_parts("HDEL", key + DETAILS_SUFFIX, deleted)
         self.set_details(key, stored)
 
     def set_details(self, key: str, members_and_values: Sequence[object]) -> None:
@@ -237,15 +248,15 @@ class Change:
     async def apply(self, client: RankClient, guards: Mapping[str, Guard]) -> bool:
         """Run all steps if every guard holds, and return whether they ran. Unknown on errors."""
         absent = (client.keys.absent,)
-        if any(step.adds for step in self._steps):
+        if any(map(_adds, self._steps)):
             first = _Step("SET", absent, ("", "XX"), adds=True)
         else:
             first = _Step("UNLINK", absent, (), adds=False)
         sets = [key for name in self._sets for key in (name, name + META_SUFFIX)]
         keys = [*guards, *sets, *dict.fromkeys((*absent, *self._keys))]
-        indexes = {key: index for index, key in enumerate(keys, 1)}
+        index_of = dict(zip(keys, range(1, len(keys) + 1), strict=True)).__getitem__
         steps = [
-            (step.command, [indexes[key] for key in step.keys], step.arguments)
+            (step.command, [*map(index_of, step.keys)], step.arguments)
             for step in (first, *self._steps)
         ]
         expected = chain.from_iterable(guards.values())

@@ -6,7 +6,6 @@ distinct string is parsed once.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -21,6 +20,7 @@ from agent.errors import Unavailable
 from agent.ranks.keys import META_FIELDS, Watermark, as_of_in, encoding_in, fits
 
 NO_STAMP = (False,) * 4
+_decode_as_of = msgspec.json.Decoder(dict[str, int | None]).decode
 
 
 class Progress(NamedTuple):
@@ -111,8 +111,8 @@ def _parse_watermark(
     try:
         ring, region, agent, log, lsn, as_of, lease_until_ms, batch = map(bytes.decode, fields)
         progress = Progress((agent, int(log)), int(lsn))
-        return (ring, region), progress, int(lease_until_ms), dict(json.loads(as_of).items()), batch
-    except (ValueError, AttributeError):
+        return (ring, region), progress, int(lease_until_ms), _decode_as_of(as_of), batch
+    except ValueError:
         raise rebuilding("the watermark in Redis is corrupt") from None
 
 
