@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, get_type_hints
 
 from aiohttp import web
@@ -64,15 +65,15 @@ class RankCall:
         data = await self.receive(self.route.body_bytes_max, self.frontend.bodies)
         return without_bom(data) if media is JSON else data, media
 
-    async def receive(self, bytes_max: int, bodies: Shares) -> bytes:
+    def receive(self, bytes_max: int, bodies: Shares) -> Awaitable[bytes]:
         """Read the body, which counts toward the `bodies` quota until the handler returns."""
-        return await read_body(self.request, bytes_max, self.hold(bodies))
+        return read_body(self.request, bytes_max, partial(self.hold, bodies))
 
-    def hold(self, shares: Shares, amount: int = 0) -> Holding:
-        """Reserve part of a quota until the handler returns. Call at most once per request."""
-        self.holding = Holding(shares, self.holder)
+    def hold(self, shares: Shares, amount: int) -> None:
+        """Reserve at least `amount` until the handler returns. A request may use only one quota."""
+        self.holding = self.holding or Holding(shares, self.holder)
+        assert self.holding.shares is shares
         self.holding.grow(amount)
-        return self.holding
 
     def answer(
         self, answer: object, status: int = 200, headers: Mapping[str, str] | None = None

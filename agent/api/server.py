@@ -37,6 +37,7 @@ from agent.api.public_pages import PUBLIC, public_headers
 from agent.api.routes import ROUTES
 from agent.api.while_joining import check_joined
 from agent.errors import Forbidden, Malformed, Unauthorized, Unavailable, drop_frames
+from agent.ranks.staleness import Staleness
 from agent.region.counts import Counts, Durations
 from agent.scheduling.background_loop import is_set_within
 from agent.service.services import Services
@@ -140,13 +141,14 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
 
     async def handle(request: web.BaseRequest) -> AnyResponse:
         began_s = perf_counter()
-        counts, durations, route, caller = unknown, not_shown, None, None
-        was_stale = bool(staleness.shards)  # the ranks may recover after they were read
+        counts, durations, route, caller, was_stale = unknown, not_shown, None, None, False
         server.spoke(request.protocol)
         try:
             path, _, text = request.raw_path.partition("?")
             target, values = router.find(request.method, path)
             counts, durations, route = target.counts, target.durations, target.route
+            # Check before the read too, because the ranks may recover after it.
+            was_stale = route.scope == "read" and bool(staleness.shards)
             if tls.cert_file:
                 check_transport(tls, auth, request, route.path)
             caller = _caller(frontend, site, request, route, values, text)
@@ -170,7 +172,7 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
             response = cors.preflight(request, error) or _error_response(request, route, error)
             _end_body(request, response)
             drop_frames(error)
-        _add_headers(response, route, caller, is_stale=was_stale or bool(staleness.shards))
+        _add_headers(response, route, caller, staleness, was_stale=was_stale)
         if tls.mutual and has_stale_context(tls, request):
             response.force_close()
         took_s = perf_counter() - began_s
@@ -185,11 +187,18 @@ def _handler(frontend: Frontend, site: Site, server: AgentServer) -> Handler:
 
 
 def _add_headers(
-    response: AnyResponse, route: Route | None, caller: Token | None, *, is_stale: bool
+    response: AnyResponse,
+    route: Route | None,
+    caller: Token | None,
+    staleness: Staleness,
+    *,
+    was_stale: bool,
 ) -> None:
-    # A cache keeps the stored value of a header that a 304 omits.
-    if (is_stale or response.status == 304) and route and route.scope == "read":
-        response.headers[STALE_HEADER] = "true" if is_stale else "false"
+    if route and route.scope == "read":
+        is_stale = was_stale or bool(staleness.shards)
+        # A cache keeps the stored value of a header that a 304 omits.
+        if is_stale or response.status == 304:
+            response.headers[STALE_HEADER] = "true" if is_stale else "false"
     if caller is PUBLIC:
         response.headers.update(public_headers(response.status))
 

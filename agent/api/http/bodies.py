@@ -19,7 +19,6 @@ from aiohttp.client_exceptions import ClientPayloadError
 from aiohttp.http_exceptions import HttpProcessingError
 
 from agent.api.http.response import Response
-from agent.api.http.shares import Holding
 from agent.errors import Malformed, TooLarge, UnsupportedMedia
 from agent.host.text_files import TextFileError, decode_text
 from agent.limits import BODY_FREE_BYTES, BODY_TIME_S
@@ -96,11 +95,11 @@ def media_of(request: web.BaseRequest) -> str:
     return media
 
 
-async def read_body(request: web.BaseRequest, bytes_max: int, holding: Holding) -> bytes:
+async def read_body(request: web.BaseRequest, bytes_max: int, hold: Callable[[int], None]) -> bytes:
     """Read a request's whole body, and decompress it.
 
     Args:
-        holding: the request's reservation, which grows by the bytes beyond BODY_FREE_BYTES.
+        hold: reserves a quota for the bytes beyond BODY_FREE_BYTES so far, if there are any.
 
     Raises:
         TooLarge: over `bytes_max`, before or after decompression; the excess is not buffered.
@@ -112,17 +111,18 @@ async def read_body(request: web.BaseRequest, bytes_max: int, holding: Holding) 
     content = request.content
     try:
         if content.is_eof():  # the usual case: the whole body has arrived
-            data = await _received(content, bytes_max, holding)
+            data = content.read_nowait()
+            _admit(len(data), bytes_max, hold)
         else:
             async with asyncio.timeout(BODY_TIME_S):
-                data = await _received(content, bytes_max, holding)
+                data = await _received(content, bytes_max, hold)
     except TimeoutError:
         raise Malformed(f"body: not received within {BODY_TIME_S:g} s") from None
     except (ClientPayloadError, web.RequestPayloadError, HttpProcessingError, OSError) as error:
         raise Malformed(f"body: truncated or corrupt: {error}") from error
     if "Content-Encoding" in request.headers:
         data = _unpacked(data, request.headers["Content-Encoding"].lower(), bytes_max)
-        holding.grow(len(data) - BODY_FREE_BYTES)
+        _admit(len(data), bytes_max, hold)
     return data
 
 
@@ -162,17 +162,22 @@ def _unpacked(data: bytes, encoding: str, bytes_max: int) -> bytes:
     return parts[0] if len(parts) == 1 else b"".join(parts)
 
 
-async def _received(content: StreamReader, bytes_max: int, holding: Holding) -> bytes:
+async def _received(content: StreamReader, bytes_max: int, hold: Callable[[int], None]) -> bytes:
     chunks: list[bytes] = []
     size = 0
     while not content.at_eof():
         chunk = await content.readany()
         size += len(chunk)
-        if size > bytes_max:
-            raise TooLarge(f"body: exceeds the limit of {bytes_max} bytes")
-        holding.grow(size - BODY_FREE_BYTES)
+        _admit(size, bytes_max, hold)
         chunks.append(chunk)
-    return chunks[0] if len(chunks) == 1 else b"".join(chunks)
+    return b"".join(chunks)
+
+
+def _admit(size: int, bytes_max: int, hold: Callable[[int], None]) -> None:
+    if size > bytes_max:
+        raise TooLarge(f"body: exceeds the limit of {bytes_max} bytes")
+    if size > BODY_FREE_BYTES:
+        hold(size - BODY_FREE_BYTES)
 
 
 def prefers(accept: str, media: str) -> bool:
