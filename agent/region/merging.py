@@ -5,7 +5,8 @@ write, whose outcome is divided among them. A rejected write has stored nothing,
 sent again apart from those at fault. A part is only ever rejected when it was sent alone, which
 gives each request the atomicity and the errors that it would have without merging.
 
-When the parts are sent follows the rule in agent/scheduling/batching.py.
+When the parts are sent follows the rule in agent/scheduling/batching.py. While requests arrive one
+at a time and no gap is due, there is nothing to merge, and each makes its own call without a task.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from agent.boards.rules.counting import BoardEntries
+from agent.boards.rules.counting import BoardEntries, size_of
 from agent.entry import Entry
 from agent.errors import Refused, copy_of
 from agent.limits import write_gap_max_s
@@ -91,16 +92,29 @@ class WriteMerger:
     def __init__(self, count: Count, shards: int) -> None:
         gap_max_s = write_gap_max_s(shards)
         self._senders = [_ShardSender(partial(count, shard), gap_max_s) for shard in range(shards)]
+        self._in_flight = 0
+        self._last_overlapped = True  # whether the last request arrived during another one
 
     async def write(
         self, parts: Mapping[int, Sequence[BoardEntries]], options: WriteOptions
     ) -> list[Outcome]:
         """Return the outcomes of a request's parts, in order. It waits for no other shard."""
-        request = _Request(len(parts), asyncio.get_running_loop().create_future())
-        for shard, by_board in parts.items():
-            self._senders[shard].add(_Part(request, shard, by_board), options)
-        await request.done
-        return [request.outcomes.pop(shard) for shard in parts]
+        # The first request of a burst also finds none in flight, so the last one counts too.
+        is_alone = not (self._in_flight or self._last_overlapped)
+        self._last_overlapped = self._in_flight > 0
+        self._in_flight += 1
+        try:
+            if is_alone and len(parts) == 1:
+                ((shard, by_board),) = parts.items()
+                if not self._senders[shard].gap.left_s():
+                    return [await self._senders[shard].send_alone(by_board, options)]
+            request = _Request(len(parts), asyncio.get_running_loop().create_future())
+            for shard, by_board in parts.items():
+                self._senders[shard].add(_Part(request, shard, by_board), options)
+            await request.done
+            return [request.outcomes.pop(shard) for shard in parts]
+        finally:
+            self._in_flight -= 1
 
 
 class _ShardSender:
@@ -111,7 +125,7 @@ class _ShardSender:
 
     def __init__(self, count: CountInShard, gap_max_s: float) -> None:
         self._count = count
-        self._gap = batching.Gap(gap_max_s)
+        self.gap = batching.Gap(gap_max_s)
         self._gathered: dict[WriteOptions, list[_Part]] = {}
         self._scheduled: asyncio.Handle | None = None  # the release of the gathered parts
         self._calls: set[asyncio.Task[None]] = set()
@@ -119,7 +133,15 @@ class _ShardSender:
     def add(self, part: _Part, options: WriteOptions) -> None:
         self._gathered.setdefault(options, []).append(part)
         if self._scheduled is None:
-            self._release_in(self._gap.max_s if self._calls else self._gap.left_s())
+            self._release_in(self.gap.max_s if self._calls else self.gap.left_s())
+
+    async def send_alone(self, by_board: Sequence[BoardEntries], options: WriteOptions) -> Outcome:
+        """Make a call at once, in the caller's task. It counts as a batch for the gap."""
+        self.gap.begin()
+        try:
+            return await _outcome_of(self._count(by_board, options, 1))
+        finally:
+            self.gap.end()
 
     def _release_in(self, wait_s: float) -> None:
         loop = asyncio.get_running_loop()
@@ -130,7 +152,7 @@ class _ShardSender:
 
     def _release(self) -> None:
         """Send what was gathered, in writes that stay in the commit queue's lane for small ones."""
-        self._gap.begin()
+        self.gap.begin()
         gathered, self._gathered, self._scheduled = self._gathered, {}, None
         for options, parts in gathered.items():
             first = total = 0
@@ -152,17 +174,14 @@ class _ShardSender:
 
     def _call_ended(self, call: asyncio.Task[None]) -> None:
         self._calls.remove(call)
-        self._gap.end()
+        self.gap.end()
         if self._scheduled is not None and not self._calls:
             self._scheduled.cancel()
-            self._release_in(self._gap.left_s())
+            self._release_in(self.gap.left_s())
 
     async def _send(self, parts: Sequence[_Part], options: WriteOptions, *, is_retry: bool) -> None:
         if len(parts) == 1:
-            try:
-                parts[0].end(await self._count(parts[0].by_board, options, 1))
-            except Exception as error:  # noqa: BLE001 -- the request raises it
-                parts[0].end(error)
+            parts[0].end(await _outcome_of(self._count(parts[0].by_board, options, 1)))
             return
         merged = _MergedWrite(parts)
         try:
@@ -183,8 +202,8 @@ class _ShardSender:
                 part.end(share)
 
 
-def size_of(by_board: Sequence[BoardEntries]) -> int:
-    """The number of entries."""
-    if len(by_board) == 1:
-        return len(by_board[0].entries)
-    return sum(len(own.entries) for own in by_board)
+async def _outcome_of(counting: Awaitable[Counted]) -> Outcome:
+    try:
+        return await counting
+    except Exception as error:  # noqa: BLE001 -- the request raises it
+        return error

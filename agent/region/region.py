@@ -40,11 +40,13 @@ class Region(RankRegion):
     policy: PolicyCopies = field(init=False)
     policy_versions: PolicyVersions = field(default_factory=PolicyVersions)
     importing: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _shard_id: ShardId = field(init=False)
 
     def __post_init__(self) -> None:
         """Create the derived components."""
         super().__post_init__()
         object.__setattr__(self, "policy", PolicyCopies(self.shards, self.queue, self.async_store))
+        object.__setattr__(self, "_shard_id", ShardId(self.shards.own, self.shards.count))
 
     @property
     def state(self) -> State:
@@ -69,5 +71,4 @@ class Region(RankRegion):
 
     def position(self, state: State) -> str:
         """The position of a state of this agent: a read `after` it includes all of the state."""
-        own = ShardId(self.shards.own, self.shards.count)
-        return Position(state.inc, state.seq, state.lsn).text(own)
+        return Position(state.inc, state.seq, state.lsn).text(self._shard_id)

@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 
-from agent.boards.rules.counting import BoardEntries
+from agent.boards.rules.counting import BoardEntries, size_of
 from agent.entry import Entry
 from agent.errors import EntryError, Indefinite, NotReplicated, Refused
 from agent.region.consistency import least_fresh
 from agent.region.counting import Counted, EntryAnswer, WriteOptions, count_in
-from agent.region.merging import Outcome, WriteMerger, size_of
+from agent.region.merging import Outcome, WriteMerger
 from agent.region.rank_region import RankRegion
 from agent.region.shard_client import Shards
 

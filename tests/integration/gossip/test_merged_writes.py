@@ -56,6 +56,7 @@ class Region:
 
     async def _count(self, shard, by_board, options, requests):
         self.calls.append(call := {"shard": shard, "by_board": by_board, "requests": requests})
+        call["task"] = asyncio.current_task()
         counted = call["counted"] = await count_in(
             self.services, shard, by_board, options, requests
         )
@@ -234,6 +235,27 @@ async def test_writes_to_idle_shards_wait_for_no_timer(tmp_path):
         began_s = clock()
         await asyncio.gather(*(work(f"m{number}") for number in range(16)))
         assert clock() - began_s < 0.001
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+async def test_lone_writes_call_their_shard_without_a_task(tmp_path, shards):
+    async with region_of(tmp_path, shards) as region:
+        await region.add(A)
+        assert (await region.add(A)).answers[0].score["all"] == 2
+        with pytest.raises(Refused) as rejected:
+            await region.add(A, 0.5)
+        assert rejected.value.code == "malformed"
+        assert (await region.add(A)).answers[0].score["all"] == 3
+        is_direct = [call["task"] is asyncio.current_task() for call in region.calls]
+        assert is_direct == [False, True, True, True]
+
+
+async def test_bursts_after_lone_writes_are_merged_again(tmp_path):
+    async with region_of(tmp_path, 1) as region:
+        for size in (1, 1, 5, 5, 5):
+            await together(*(region.add(A) for _ in range(size)))
+        assert [call["requests"] for call in region.calls] == [1, 1, 1, 4, 5, 5]
+        assert await region.value(A) == 17
 
 
 @pytest.mark.parametrize("call_s", [0.01, 1])
