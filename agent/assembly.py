@@ -71,8 +71,8 @@ from agent.service.admin.history import take_samples
 from agent.service.services import Services
 from agent.startup.joining import finish_joining
 from agent.store.async_store import AsyncStore
-from agent.store.commit_queue import CommitQueue
-from agent.store.committer import Commit, Committer
+from agent.store.commit_queue import CommitQueue, Listeners
+from agent.store.committer import Committer
 from agent.store.disk_reserve import missing_bytes
 from agent.store.lock import DATABASE
 from agent.store.manual_clock import ManualClock
@@ -150,7 +150,7 @@ def assemble(
     """
     store, committer, rank_store, secrets, ring_clock = resources
     async_store, counting = _open_readers(stack, store), _open_readers(stack, store)
-    listeners: list[Callable[[Commit], None]] = []
+    listeners = Listeners()
     board_now_ms = (manual_clock or ring_clock).now_ms
     # The lambdas refer to components that are built later, and that depend on the one built here.
     archiver: Archiver = Archiver(
@@ -163,7 +163,7 @@ def assemble(
     stack.push_async_callback(archiver.close)
     stack.push_async_callback(lambda: services.backups.close())  # noqa: PLW0108
     record = archiver.record if config.archive.enabled else None
-    queue = CommitQueue(committer, board_now_ms, partial(_notify, listeners), counting, record)
+    queue = CommitQueue(committer, board_now_ms, listeners.notify, counting, record)
     queue.start()
     stack.push_async_callback(queue.stop)
     peers: Peers = Peers(
@@ -290,22 +290,24 @@ def assemble(
         clock=manual_clock,
         shards=shards,
     )
-    listeners += [
+    listeners.of_all += [
         gossip.committed,
-        services.leaving.committed,
         services.counts.committed,
         services.policy.committed,
         projector.committed,
-        cell_scrubber.committed,
         cutoff.committed,
         boards.committed,
+        leagues.committed,
+    ]
+    listeners.unless_only_scores += [
+        services.leaving.committed,
+        cell_scrubber.committed,
         collector.committed,
         own.committed,
         late.committed,
         changes.committed,
         certifying.committed,
         services.reviews.committed,
-        leagues.committed,
     ]
     loops: dict[str, Loop] = {
         "writer": queue.watch,
@@ -343,11 +345,6 @@ def assemble(
     assembly = Assembly(services, ranges, loops)
     loops["announcer"] = assembly.retry_announcement
     return assembly
-
-
-def _notify(listeners: Sequence[Callable[[Commit], None]], commit: Commit) -> None:
-    for listener in listeners:
-        listener(commit)
 
 
 async def _project_once_joined(peers: Peers, projector: Projector) -> None:

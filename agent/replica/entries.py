@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from agent.boards.catalog import Board
-from agent.boards.rules.counting import BoardEntries, Effect, Note, ReadSet, Writer
+from agent.boards.rules.counting import BoardEntries, Effect, Note, ReadSet, Writer, size_of
 from agent.boards.rules.rejections import errors_of, refusal
 from agent.crdt import hybrid_clock
 from agent.crdt.cell import Key
@@ -34,11 +34,13 @@ class Write(Operation):
     token: str | None = None
 
     from_client = is_entries = True
+    alone = is_revision = False
+    received = ()
 
     @property
     def cost(self) -> int:
         """The number of entries."""
-        return sum(len(board_entries.entries) for board_entries in self.by_board)
+        return size_of(self.by_board)
 
     def reads(self, batch: WriteBatch) -> ReadSet:
         """The data that the boards' scoring rules need for these entries."""

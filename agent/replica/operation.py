@@ -7,8 +7,9 @@ properties that `Operation` declares.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import TypeAlias
 
 import msgspec
@@ -170,6 +171,9 @@ class Operation:  # not an ABC, whose `isinstance` would slow every write
             return [self.apply(batch)]
         except Refused as error:
             return [error]
+
+
+is_entries: Callable[[Operation], bool] = attrgetter("is_entries")
 
 
 class StoreOperation(Operation):

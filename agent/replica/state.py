@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from operator import is_not
 
 import msgspec
+from msgspec.structs import replace
 
 from agent.boards.bans import Bans
 from agent.boards.catalog import Catalog
@@ -252,8 +253,7 @@ class Alarms(msgspec.Struct):
         self.late_facts += other.late_facts
 
 
-@dataclass(frozen=True, slots=True)
-class Outcome:
+class Outcome(msgspec.Struct, frozen=True):
     """Everything that one batch changed.
 
     state: the state after the batch.
@@ -274,10 +274,10 @@ class Outcome:
     totals: dict[MemberKey, Total | None]
     alarms: Alarms
     new_cells: int = 0
-    deleted: list[Row] = field(default_factory=list)
+    deleted: list[Row] = []
     implied: Set[Key] = frozenset()
-    late: Mapping[bytes, int | None] = field(default_factory=dict)
-    standings: Mapping[Row, Standing | None] = field(default_factory=dict)
+    late: Mapping[bytes, int | None] = {}
+    standings: Mapping[Row, Standing | None] = {}
     spaces: Set[bytes] = frozenset()
     counters: CounterChanges = NO_COUNTER_CHANGES
 

@@ -13,7 +13,7 @@ import asyncio
 import queue
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -63,6 +63,25 @@ class Receipt(msgspec.Struct, frozen=True):
         """How many cells changed. For board, member and ring operations, whether any did."""
         assert isinstance(self.answer, bool | Merged)
         return self.answer.changed if isinstance(self.answer, Merged) else self.answer
+
+
+@dataclass(slots=True)
+class Listeners:
+    """The components that follow commits, in the order of their calls.
+
+    unless_only_scores: those that a commit with `Commit.only_scores` cannot concern.
+    """
+
+    of_all: list[Callable[[Commit], None]] = field(default_factory=list)
+    unless_only_scores: list[Callable[[Commit], None]] = field(default_factory=list)
+
+    def notify(self, commit: Commit) -> None:
+        """Call the listeners that a commit may concern."""
+        for listener in self.of_all:
+            listener(commit)
+        if not commit.only_scores:
+            for listener in self.unless_only_scores:
+                listener(commit)
 
 
 @dataclass(slots=True, eq=False)
@@ -162,20 +181,23 @@ class CommitQueue:
             wait_s = 1 + lane.cost // COST_PER_S
             hint = f"try again in {wait_s} s"
             raise Unavailable("busy", reason, hint=hint, retry_after_s=wait_s)
-        committing = self._commit(operation, cost, lane)
+        committing: Awaitable[Receipt]
+        if cost > OFFLOADED_COST_MIN and isinstance(operation, Write) and self._async_store:
+            committing = self._commit_offloaded(operation, lane, self._async_store)
+        else:
+            committing = self._enqueue(operation, cost, lane)
         return await (self.latency.timed(committing) if operation.is_entries else committing)
 
-    async def _commit(self, operation: Operation, cost: int, lane: _Lane) -> Receipt:
-        if cost > OFFLOADED_COST_MIN and isinstance(operation, Write) and self._async_store:
-            lane.cost += cost
-            try:
-                async with self._counting:  # the next large write must see this one's changes
-                    return await self._wait(
-                        await self._counted(operation, self._async_store), 0, lane
-                    )
-            finally:
-                lane.cost -= cost
-        return await self._wait(operation, cost, lane)
+    async def _commit_offloaded(
+        self, write: Write, lane: _Lane, async_store: AsyncStore
+    ) -> Receipt:
+        cost = write.cost
+        lane.cost += cost
+        try:
+            async with self._counting:  # the next large write must see this one's changes
+                return await self._enqueue(await self._counted(write, async_store), 0, lane)
+        finally:
+            lane.cost -= cost
 
     def check_refusing(self, *, from_client: bool) -> None:
         """Raise the first error in `refusing` or, for a client, in `refusing_clients`."""
@@ -193,8 +215,8 @@ class CommitQueue:
             raise Unavailable("busy", "this agent is stopping")
         return operation
 
-    async def _wait(self, operation: Operation, cost: int, lane: _Lane) -> Receipt:
-        """Wait in a lane until the operation is durable."""
+    def _enqueue(self, operation: Operation, cost: int, lane: _Lane) -> asyncio.Future[Receipt]:
+        """Add an operation to a lane. The future completes once it is durable."""
         loop = self._loop
         assert loop is not None
         answer: asyncio.Future[Receipt] = loop.create_future()
@@ -208,7 +230,7 @@ class CommitQueue:
             self._gathering.cancel()
             self._gathering = None
             loop.call_soon(self._hand_over)
-        return await answer
+        return answer
 
     def _is_small(self) -> bool:
         """Whether only a few client entries are queued."""
@@ -229,13 +251,12 @@ class CommitQueue:
         self._gathering = None
         batch: list[_Waiting] = []
         cost = 0
-        for _ in range(len(self._turns)):
-            waiting = self._turns[0].waiting
-            self._turns.rotate(-1)
-            while waiting and (not batch or cost + waiting[0].cost <= BATCH_COST_MAX):
-                batch.append(waiting.popleft())
-                cost += batch[-1].cost
-            if batch:
+        for skipped, lane in enumerate(self._turns):
+            if waiting := lane.waiting:
+                self._turns.rotate(-1 - skipped)
+                while waiting and (not batch or cost + waiting[0].cost <= BATCH_COST_MAX):
+                    batch.append(waiting.popleft())
+                    cost += batch[-1].cost
                 break
         self._thread_is_busy = bool(batch)
         if batch:

@@ -15,6 +15,7 @@ import msgspec
 from agent.boards.possible import is_possible
 from agent.boards.rules.counting import ReadSet
 from agent.crdt.cell import Key, Row
+from agent.crdt.space import is_own
 from agent.errors import DamagedCell, Refused, StoreError, Unavailable, copy_of
 from agent.limits import INT64_MAX
 from agent.replica.apply import apply, read_set
@@ -22,7 +23,7 @@ from agent.replica.collection import DropSpaces
 from agent.replica.entries import CountedWrite, Write, coalesced, counted
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.membership import Cause, Retirement
-from agent.replica.operation import Answer, Merged, Operation
+from agent.replica.operation import Answer, Merged, Operation, is_entries
 from agent.replica.received import RepairCorrupt, SumsFix
 from agent.replica.ring_changes import NewIncarnation, RetireIncarnation
 from agent.replica.state import Alarms, Outcome, State, WorkingSet
@@ -44,6 +45,8 @@ class Commit(msgspec.Struct):
     replaced: why this batch started a new incarnation; None if it did not.
     repaired: whether corrupt cells were replaced or deleted; no outcome shows that.
     emptied: the spaces in which cells were deleted. A deletion alone has no outcome either.
+    only_scores: whether it only counted local entries, and changed neither a closed window nor an
+        internal space, such as bans or marks. Most listeners are not told of such a commit.
     """
 
     state: State
@@ -58,6 +61,7 @@ class Commit(msgspec.Struct):
     replaced: Retirement | None = None
     repaired: bool = False
     emptied: frozenset[bytes] = frozenset()
+    only_scores: bool = False
 
 
 class Committer:
@@ -109,6 +113,7 @@ class Committer:
             commit.answers += self._run_or_fail(commit, transaction, now_ms)
         self._update_key_room(now_ms)
         commit.state, commit.cells = self.state, self._store.cells
+        commit.only_scores = _has_only_scores(operations, commit)
         return commit
 
     def _update_key_room(self, now_ms: int) -> None:
@@ -277,6 +282,13 @@ class _RetiredMeanwhile(Exception):
     Nothing was stored. Each operation is retried in its own transaction, so that those after the
     chunk write as the next incarnation.
     """
+
+
+def _has_only_scores(operations: Sequence[Operation], commit: Commit) -> bool:
+    for outcome in commit.outcomes:
+        if outcome.late or any(map(is_own, outcome.spaces)):
+            return False
+    return all(map(is_entries, operations)) and not (commit.failures or commit.emptied)
 
 
 def _transactions(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:

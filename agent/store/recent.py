@@ -25,6 +25,7 @@ if TYPE_CHECKING:  # these load the scoring rules, which flushes and backups do 
 ROWS_MAX = 24_000  # about 10 MiB of counters, or half a second at full load
 SHORT_ROWS = 1_000
 BATCHES_MAX = 512  # bounds the copy that each commit makes
+BATCHES_DROPPED = 64  # at once, because dropping any takes a second copy
 
 
 class Batch(NamedTuple):
@@ -66,7 +67,7 @@ class Recent(NamedTuple):
             outcome.counters,
         )
         batches = self.batches + (newest,)  # noqa: RUF005 -- unpacking would copy them twice
-        first = max(0, len(batches) - BATCHES_MAX)
+        first = BATCHES_DROPPED if len(batches) > BATCHES_MAX else 0
         while first < len(batches) and outcome.state.lsn - batches[first].start > ROWS_MAX:
             first += 1
         return Recent(batches[first:])

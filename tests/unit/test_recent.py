@@ -1,8 +1,9 @@
 """The tail of finished batches gives peers exactly what the store's log would."""
 
-from dataclasses import replace
 from itertools import pairwise
 from random import Random
+
+from msgspec.structs import replace
 
 from agent.entry import Entry
 from agent.store import recent

@@ -151,7 +151,8 @@ class RetentionMarks:
 
     def closed_by_any(self, series: bytes, window: str) -> bool:
         """Whether some agent has closed a window."""
-        return any(window <= mark.window for mark in self.of(Kind.CLOSE, series).values())
+        marks = self._by_kind[Kind.CLOSE].get(series)
+        return marks is not None and any(window <= mark.window for mark in marks.values())
 
     def behind(self, series: bytes, window: str, agents: Iterable[str]) -> list[str]:
         """The agents that delay the collection of a window that is closed here.
