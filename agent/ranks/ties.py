@@ -72,17 +72,17 @@ class TieBreaker:
     async def _sorted(
         self, board_window: BoardWindow, view: View, step: Step, cursor_ms: int | None
     ) -> View:
-        """Sort the ties that the step may show, and find its anchor among them again."""
-        shown, ties, own = _shown(view, step), _ties(view.rows), _tie_of_anchor(view, step)
-        if 0 < len(own) <= TIE_ROWS_MAX:  # the anchor may move to either end of it
-            shown = range(own.start - step.above, own.stop + step.below)
-        if len(own) == 1 and cursor_ms is not None:  # the others have left the cursor's tie
-            ties.append(own)
-        short = [tie for tie in ties if len(tie) <= TIE_ROWS_MAX and _overlap(tie, shown)]
-        ordered = await self._sort_ties(board_window, view, short)
+        """Sort the anchor's tie first, because its place there decides which others are shown."""
+        own = _tie_of_anchor(view, step)
+        is_tied = len(own) > 1 or cursor_ms is not None  # the others may have left a cursor's tie
+        is_sorted = is_tied and 0 < len(own) <= TIE_ROWS_MAX
+        ordered = await self._sort_ties(board_window, view, [own] if is_sorted else [])
         ordered.member_at = _anchor(ordered, step, cursor_ms)
         shown = _shown(ordered, step)
-        if any(len(tie) > TIE_ROWS_MAX and _overlap(tie, shown) for tie in ties):
+        ties = [tie for tie in _ties(view.rows) if _overlap(tie, shown)]
+        if others := [tie for tie in ties if len(tie) <= TIE_ROWS_MAX and tie != own]:
+            ordered = await self._sort_ties(board_window, ordered, others)
+        if any(len(tie) > TIE_ROWS_MAX for tie in ties):
             ordered.is_ordered = False
         return ordered
 
@@ -90,7 +90,7 @@ class TieBreaker:
         """A copy of a view with these ties sorted, except those with a member of unknown time."""
         rows, encoding = [*view.rows], board_window.encoding
         times = await self._times(board_window, view, [rows[at] for tie in ties for at in tie])
-        tie_times, is_ordered = dict[bytes, int](), True
+        tie_times, is_ordered = {**view.tie_times}, view.is_ordered
         for tie in ties:
             tied = rows[tie.start : tie.stop]
             known = {row[1]: times[row[1]] for row in tied if row[1] in times}
