@@ -253,6 +253,40 @@ local function key_at(set, position)
   return call(RANGE, set.key, position, position, 'WITHSCORES')[2]
 end
 
+-- Whether all members with this sort key have the same exact score and time, as after an import.
+local function is_simultaneous(set, key, rows_max)
+  local members = call('ZRANGE', set.key, key, key, 'BYSCORE', 'LIMIT', 0, rows_max + 1)
+  local details = #members <= rows_max and fields_of(KEYS[set.at + DETAILS], members)
+  local first = details and details[1]
+  local score_and_time = first and string.match(first, '^.-:.-:')
+  if not score_and_time then
+    return false
+  end
+  for i = 2, #members do
+    local other = details[i]
+    if other ~= first and not (other and string.sub(other, 1, #score_and_time) == score_and_time) then
+      return false
+    end
+  end
+  return true
+end
+
+-- Whether the order of Redis, by name, is already the exact one for every tie among these rows.
+local function needs_no_sorting(set, own_key, rows, rows_max)
+  if not has_details then
+    return false
+  elseif not rows then
+    return is_simultaneous(set, own_key, rows_max)
+  end
+  for i = 4, #rows, 2 do
+    local begins_tie = rows[i] == rows[i - 2] and rows[i] ~= rows[i - 4]
+    if begins_tie and not is_simultaneous(set, rows[i], rows_max) then
+      return false
+    end
+  end
+  return true
+end
+
 -- If ties may affect a member's rank or neighbors, replaces the part's rows with all that ties.py
 -- needs to order them. Of a longer tie than `tie_rows_max`, enough is read to show that it is one.
 local function add_whole_ties(part, step)
@@ -260,6 +294,11 @@ local function add_whole_ties(part, step)
   local rows = part[SLICES][1] and part[SLICES][1][ROWS]
   local has_tied_edge = rows and rows[4] and (rows[2] == rows[4] or rows[#rows] == rows[#rows - 2])
   if tied > rows_max or (tied == 1 and not has_tied_edge) then
+    return
+  end
+  part[5], part[6], part[7], part[HAS_WHOLE_TIES] = '', 0, 0, false -- it has no group
+  if needs_no_sorting(set, part[OWN_KEY], rows, rows_max) then
+    part[NEEDS_NO_SORTING] = true
     return
   end
   local first = count_better(set, part[OWN_KEY])
@@ -272,7 +311,7 @@ local function add_whole_ties(part, step)
     last = math.min(last + rows_max, worse - 1)
   end
   part[SLICES], step.kind = {slice(set, first, last)}, 'around'
-  part[5], part[6], part[7], part[HAS_WHOLE_TIES] = '', 0, 0, true -- it has no group
+  part[HAS_WHOLE_TIES] = true
 end
 
 -- A number that never rises as a row gets worse, and is comparable between shards. It may be rounded.

@@ -1,5 +1,5 @@
 -- Names the fields of Step, StepResult and Slice in steps.py, which are packed as arrays.
-local OWN_KEY, SLICES, TIED, HAS_WHOLE_TIES = 1, 3, 4, 8 -- of a part
+local OWN_KEY, SLICES, TIED, HAS_WHOLE_TIES, NEEDS_NO_SORTING = 1, 3, 4, 8, 9 -- of a part
 local SHARD, POSITION, BETTER, ROWS = 1, 2, 3, 4 -- of a slice
 
 -- `home` becomes that shard's set, or nil if this call has none for it.

@@ -100,6 +100,7 @@ class StepResult(msgspec.Struct, gc=False):
     tied: in a coarse encoding, how many rows have the member's sort key. For `around` it is only
         a lower bound.
     has_whole_ties: its only slice was extended to all ties that affect the step's rows.
+    needs_no_sorting: the members of each of those ties have one exact time, so it was not extended.
     """
 
     own_key: bytes | Literal[False]
@@ -110,6 +111,7 @@ class StepResult(msgspec.Struct, gc=False):
     group_size: int = 0
     vacant_seats: int = 0
     has_whole_ties: bool = False
+    needs_no_sorting: bool = False
 
 
 class Reading(msgspec.Struct):

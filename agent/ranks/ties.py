@@ -3,7 +3,8 @@
 A sort key holds the time only to the second or the minute, so Redis orders a *tie* of equal keys by
 name. A read therefore fetches one more row on each side. Without a tie, that is all. Otherwise it
 reads whole ties, looks up their times and sorts them. For a member of a window with one shard, the
-script adds those ties to its first reply.
+script adds those ties to its first reply. With `redis.details` it omits them if each has only one
+exact time, as after an import, because the order by name is then correct.
 
 A tie of more than TIE_ROWS_MAX members keeps the order of Redis, and the view is not `is_ordered`.
 That depends only on the tie, so adjacent pages agree on the order, and neither repeat nor omit a
@@ -52,6 +53,8 @@ class TieBreaker:
         Args:
             cursor_ms: the time of the cursor's row, if that was in a tie.
         """
+        if view.needs_no_sorting:
+            return view if step.kind == "rank" else _cut(view, step)
         if view.tied > TIE_ROWS_MAX:
             return replace(view if step.kind == "rank" else _cut(view, step), is_ordered=False)
         if not view.has_whole_ties:

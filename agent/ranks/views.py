@@ -33,7 +33,7 @@ class View(msgspec.Struct):
     member_at: the index of the requested member's row; None if it is not ranked.
     exact: false if the ranks are estimates. The rows are then consecutive only within one shard.
     vacant_seats: the members of a division that are not ranked, such as banned ones.
-    tied, has_whole_ties: as in `StepResult`.
+    tied, has_whole_ties, needs_no_sorting: as in `StepResult`.
     is_ordered, tie_times: whether all ties among the rows follow their exact times, and those
         times; see ties.py.
     """
@@ -49,6 +49,7 @@ class View(msgspec.Struct):
     vacant_seats: int = 0
     tied: int = 0
     has_whole_ties: bool = False
+    needs_no_sorting: bool = False
     is_ordered: bool = True
     tie_times: Mapping[bytes, int] = MappingProxyType({})
 
@@ -94,6 +95,7 @@ def view_of(reading: Reading, step: Step, parts: Sequence[StepResult]) -> View:
         view.tied += part.tied
         slices += part.slices
     own = (reading.composite(step.home, key), step.subject, step.home) if key else None
+    view.needs_no_sorting = parts[0].needs_no_sorting
     if parts[0].has_whole_ties:
         view.has_whole_ties, count = True, len(slices[0].rows)
         _select(view, replace(step, above=count, below=count), slices, own)

@@ -25,9 +25,15 @@ def with_ordered_ties(in_redis):
 
 @pytest.mark.parametrize("order", ["high", "low"])
 @pytest.mark.parametrize("neighbors", [0, 1, 2, 7])
-async def test_member_is_read_in_one_call(tmp_path, server, monkeypatch, order, neighbors):
+@pytest.mark.parametrize("imported_share", [0, 0.9, 1])
+async def test_member_is_read_in_one_call(
+    tmp_path, server, monkeypatch, order, neighbors, imported_share
+):
+    """Imported members all have the same time. If they are alone, nothing needs to be sorted."""
     scores = [score for score, size in enumerate(TIE_SIZES) for _ in range(size)]
     times = Random(1).sample(range(MINUTE_MS, MINUTE_MS + 60_000), len(scores))
+    for n in Random(2).sample(range(len(scores)), round(imported_share * len(scores))):
+        times[n] = MINUTE_MS + 30_000
     entries = [Entry(f"p{n}", score=score, at=times[n]) for n, score in enumerate(scores)]
     in_redis = sorted(entries, key=lambda each: (each.score, each.member), reverse=order == "high")
     expected, calls, call = with_ordered_ties(in_redis), [], RANKS.call
@@ -49,4 +55,5 @@ async def test_member_is_read_in_one_call(tmp_path, server, monkeypatch, order, 
             for view in (await agent.ranks.member(board, name, neighbors), batched[at]):
                 assert [row[:2] for row in view.entries] == shown
                 assert (view.member.member, view.is_ordered) == (name, is_ordered)
+                assert not (imported_share == 1 and is_ordered and view.tie_times)
             assert len(calls) == 1
