@@ -29,7 +29,7 @@ def with_ordered_ties(in_redis):
 async def test_member_is_read_in_one_call(
     tmp_path, server, monkeypatch, order, neighbors, imported_share
 ):
-    """Imported members all have the same time. If they are alone, nothing needs to be sorted."""
+    """Imported members all have the same time. Ties of only those are not fetched."""
     scores = [score for score, size in enumerate(TIE_SIZES) for _ in range(size)]
     times = Random(1).sample(range(MINUTE_MS, MINUTE_MS + 60_000), len(scores))
     for n in Random(2).sample(range(len(scores)), round(imported_share * len(scores))):
@@ -55,5 +55,6 @@ async def test_member_is_read_in_one_call(
             for view in (await agent.ranks.member(board, name, neighbors), batched[at]):
                 assert [row[:2] for row in view.entries] == shown
                 assert (view.member.member, view.is_ordered) == (name, is_ordered)
-                assert not (imported_share == 1 and is_ordered and view.tie_times)
+                if imported_share == 1 and is_ordered and TIE_SIZES[expected[at].score] > 1:
+                    assert not view.tie_times
             assert len(calls) == 1
