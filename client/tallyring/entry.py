@@ -116,7 +116,9 @@ class Entry:
             object.__setattr__(self, "undated", True)
         # Invalid values are kept, because `on_refused` also receives invalid rows as entries.
         for name in ("member", "actor", "key"):
-            object.__setattr__(self, name, normalized(getattr(self, name)))
+            value = getattr(self, name)
+            if value is not None and not isinstance(value, str):
+                object.__setattr__(self, name, normalized(value))
         if self.groups is not None:
             groups = {name: normalized(group) for name, group in dict(self.groups).items()}
             object.__setattr__(self, "groups", groups)

@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 from tallyring._batching.batcher import Batcher, Part
+from tallyring._http.lanes import Kind
 from tallyring._http.regions import Call
 from tallyring._http.transport import Guard, Query, Transport, path_of
 from tallyring.batch_reads import READS_PATH
@@ -35,6 +36,7 @@ class BatchedRanks:
 
     async def read(self, read: Part, query: Query) -> dict[str, Any]:
         """Return a rank's JSON. `read` is its item in a batch, and `query` its options alone."""
+        self._transport.reject_if_overloaded(Kind.RANKS, self._batcher.unfinished_calls)
         call = self._transport.call(self._timeout_s, ranks=True)
         return await self._batcher.run(call, read, partial(self._read_alone, call, read, query))
 

@@ -55,6 +55,13 @@ class _Departure:
     holds_until: float
 
 
+@dataclass(slots=True)
+class _Load:
+    """The calls in one scheduler's unfinished batches, for all shards."""
+
+    calls: int = 0
+
+
 class Batcher(Generic[Result]):
     """Merges one kind of call, separately for each scheduler.
 
@@ -63,7 +70,15 @@ class Batcher(Generic[Result]):
     """
 
     def __init__(self, send_batch: SendBatch[Result], hold_s: float) -> None:
-        self._queues = PerScheduler(lambda scheduler, _shard: _Queue(scheduler, send_batch, hold_s))
+        self._loads = loads = PerScheduler(lambda _scheduler: _Load())
+        self._queues = PerScheduler(
+            lambda scheduler, _shard: _Queue(scheduler, loads.get(), send_batch, hold_s)
+        )
+
+    @property
+    def unfinished_calls(self) -> int:
+        """How many calls of the running scheduler are in batches that have not ended."""
+        return self._loads.get().calls
 
     async def run(
         self, call: Call, part: Part, send_alone: Callable[[], Awaitable[Result]], shard: int = 0
@@ -83,8 +98,11 @@ class Batcher(Generic[Result]):
 class _Queue:
     """The departures of the latest calls that are in flight, and the batch that gathers."""
 
-    def __init__(self, scheduler: Scheduler, send_batch: SendBatch[Any], hold_s: float) -> None:
-        self._scheduler, self._send_batch, self._hold_s = scheduler, send_batch, hold_s
+    def __init__(
+        self, scheduler: Scheduler, load: _Load, send_batch: SendBatch[Any], hold_s: float
+    ) -> None:
+        self._scheduler, self._load = scheduler, load
+        self._send_batch, self._hold_s = send_batch, hold_s
         self._recent = deque[_Departure](maxlen=REQUESTS_MAX)
         self._gathering: _Batch | None = None
         self._unfinished_batches = 0
@@ -102,6 +120,7 @@ class _Queue:
                 self._unfinished_batches += 1
             outcome = scheduler.outcome()
             batch.waiters.append(_Waiter(part, outcome))
+            self._load.calls += 1
             has_backlog = self._unfinished_batches > BACKLOG_BATCHES
             if len(batch.waiters) >= (BACKLOG_CALLS_MAX if has_backlog else CALLS_MAX):
                 self._release(batch)
@@ -149,6 +168,7 @@ class _Queue:
         self._release(batch)
         with self._scheduler.lock:
             self._unfinished_batches -= 1
+            self._load.calls -= len(batch.waiters)
         if batch.departure is not None:
             self.arrive(batch.departure)
         for waiter in batch.waiters:
@@ -166,21 +186,21 @@ class _Batch:
         self.departure: _Departure | None = None
 
     async def send(self, send_batch: SendBatch[Any]) -> None:
-        self.waiters = [each for each in self.waiters if not each.outcome.done()]
-        if len(self.waiters) <= 1:
+        waiters = [each for each in self.waiters if not each.outcome.done()]
+        if len(waiters) <= 1:
             return
         outcomes: Sequence[object]
-        parts = [each.part for each in self.waiters]
+        parts = [each.part for each in waiters]
         self._call.size = len(parts)
         self._is_outcome_unknown = True
         try:
-            outcomes = await send_batch(self._call, parts, self._guard)
+            outcomes = await send_batch(self._call, parts, partial(_guard, waiters))
         except TallyringError as error:
-            outcomes = [copy_of(error) if is_regional(error) else None for _ in self.waiters]
+            outcomes = [copy_of(error) if is_regional(error) else None for _ in waiters]
         except _INVALID_DATA:
             return  # a call that caused it gets it again alone
         self._is_outcome_unknown = False
-        for waiter, outcome in zip(self.waiters, outcomes, strict=True):
+        for waiter, outcome in zip(waiters, outcomes, strict=True):
             self._scheduler.settle(waiter.outcome, outcome)
 
     def pass_on_failures(self, call: Call) -> None:
@@ -189,6 +209,7 @@ class _Batch:
             call.note(Unreachable("its batch was interrupted"))
         call.continue_after(self._call)
 
-    async def _guard(self) -> None:
-        if any(each.outcome.cancelled() for each in self.waiters):
-            raise TallyringError("a cancelled call must not be sent")
+
+async def _guard(waiters: list[_Waiter]) -> None:
+    if any(each.outcome.cancelled() for each in waiters):
+        raise TallyringError("a cancelled call must not be sent")

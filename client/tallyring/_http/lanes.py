@@ -24,6 +24,7 @@ PLACES_MIN, PLACES_MAX = 16, 256
 CALLS_MAX = 4_096  # in flight, beyond which a lane of large batches does not grow
 GROWTH = 0.5  # the places that one response adds; each new place costs a handshake
 LASTING_S = 1.0  # for how long the oldest calls must keep giving up before the newest go first
+STALLED_S = 2.0  # without a response, after which the calls in a queue try another region
 
 
 class Kind(Enum):
@@ -70,20 +71,28 @@ class Lane:
     overload that order would make every call wait for its whole timeout, so the newest goes first
     until the queue is empty.
 
+    Args:
+        patience_s: how long a new call can wait. Streams have no deadline.
+
     silent_s: for how much of its own time the region has responded to none of the attempts.
     """
 
-    def __init__(self, scheduler: Scheduler, _url: str, kind: Kind) -> None:
+    def __init__(self, scheduler: Scheduler, _url: str, kind: Kind, *, patience_s: float) -> None:
         self._scheduler = scheduler
         self._places_min = PLACES_MAX if kind in _DELAYED_KINDS else PLACES_MIN
         self._places = float(self._places_min)
         # A signal's handler can raise before `leave`. The place is then freed with its holder.
         self._holders: set[ref[Call]] = set()
         self._waiters = deque[_Waiter]()  # sorted by time; may include some that have left
-        self.backlog = Backlog()
+        self._backlog = Backlog(inf if kind is Kind.STREAM else patience_s)
         self._losing_since = inf
         self._is_overloaded = False
         self._responded_at, self.silent_s = -inf, 0.0
+
+    def rejects(self, batched: int = 0) -> bool:
+        """Apply `Backlog.rejects`, unless the queue is long because the region is silent."""
+        with self._scheduler.lock:
+            return self.silent_s < STALLED_S and self._backlog.rejects(batched, monotonic())
 
     async def enter(self, holder: Call, patience_s: float) -> bool:
         """Take a place, which `holder` must `leave`. False after `patience_s`, or `dismiss`."""
@@ -100,14 +109,14 @@ class Lane:
                 insort(self._waiters, waiter, key=attrgetter("gives_up_at"))
             else:
                 self._waiters.append(waiter)
-            self.backlog.calls += holder.size
+            self._backlog.calls += holder.size
             self._admit_waiters()
         is_admitted = False
         try:
             is_admitted = bool(await self._scheduler.wait(waiter.admitted, patience_s))
         finally:
             with self._scheduler.lock:
-                self.backlog.calls -= holder.size
+                self._backlog.calls -= holder.size
             if not is_admitted:
                 self.leave(holder)
         return is_admitted
@@ -148,9 +157,8 @@ class Lane:
             self._places = max(self._places - 1, self._places_min)
         elif self._waiters and not was_loop_behind and self._places * call.size < CALLS_MAX:
             self._places = min(self._places + GROWTH, PLACES_MAX)
-        if self._waiters:
-            with self._scheduler.lock:
-                self.backlog.note_response(call.size, self._places, self._responded_at)
+        with self._scheduler.lock:
+            self._backlog.note_response(call.size, self._places, self._responded_at)
 
     def _admit(self, holder: Call) -> None:
         self._holders.add(ref(holder, self._holders.discard))
@@ -174,4 +182,3 @@ class Lane:
     def _reset_if_empty(self) -> None:
         if not self._waiters:
             self._losing_since, self._is_overloaded = inf, False
-            self.backlog.reset()

@@ -134,6 +134,11 @@ class Moves:
         self._blocked_until[region.url] = now + FAILED_MOVE_S
 
 
+def reserve_of(timeout_s: float) -> float:
+    """See `Call.reserve_s`."""
+    return min(timeout_s / 10, RESERVE_MAX_S)
+
+
 def is_regional(error: TallyringError) -> bool:
     """Whether an error describes the region, so that any other request would have had it too."""
     if isinstance(error, Refused) and not error.code:  # from a proxy
@@ -188,7 +193,7 @@ class Call:
         self._began_at = now
         self.region = self._regions[0]
         self.size = 1
-        self.reserve_s = min(timeout_s / 10, RESERVE_MAX_S)
+        self.reserve_s = reserve_of(timeout_s)
 
     def for_batch(self, now: float) -> Call:
         """A call with the same options and deadline, which retries only after regional errors."""
@@ -227,10 +232,6 @@ class Call:
     def left_s(self, now: float) -> float:
         """The time until the deadline."""
         return self.deadline - now
-
-    def fits(self, wait_s: float) -> bool:
-        """Whether a new call with this timeout could wait so long in a queue."""
-        return wait_s <= max(self._timeout_s - self.reserve_s, 0)
 
     def share_s(self, left_s: float, now: float) -> float:
         """This attempt's share of `left_s`, split evenly among the available regions."""

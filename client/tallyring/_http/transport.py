@@ -29,9 +29,9 @@ from tallyring._http.exchange import (
     Response,
     escaped,
 )
-from tallyring._http.lanes import Kind, Lane
+from tallyring._http.lanes import STALLED_S, Kind, Lane
 from tallyring._http.probes import start_probes
-from tallyring._http.regions import ELSEWHERE_S, Call, Moves, Region, alternatives
+from tallyring._http.regions import ELSEWHERE_S, Call, Moves, Region, alternatives, reserve_of
 from tallyring._http.request_kinds import kind_of, redis_read_of
 from tallyring._http.tls import Trust
 from tallyring.answers import Written
@@ -55,7 +55,6 @@ from tallyring.ids import Id
 
 ANSWER_S = 5.0  # per attempt; an agent lets a read wait 2 s for a write
 REPLICATED_S = 7.0  # per attempt with `ack=replicated`, for which an agent waits 5 s by default
-STALLED_S = 2.0  # without a response, after which the calls in a queue try another region
 ALTERNATIVE_S = 1.5  # per attempt to get current ranks after a stale response
 SILENCE_S = 12.0  # of a live stream, which reports its state every 5 s
 STALE_S = 15.0  # before a stream retries a region other than the first that had no ranks
@@ -90,7 +89,8 @@ class Transport:
         self._timeout_s = timeout_s
         self._player_header: dict[str, str] = {}
         self._connections = Connections(token, trust, background.in_thread)
-        self._lanes = PerScheduler(Lane)  # by URL and kind
+        patience_s = max(timeout_s - reserve_of(timeout_s), 0)
+        self._lanes = PerScheduler(partial(Lane, patience_s=patience_s))  # by URL and kind
         self._submit = background.submit
 
     def for_player(self, player: Id) -> Transport:
@@ -203,6 +203,20 @@ class Transport:
             if self._is_players_limit(error):
                 raise error
 
+    def reject_if_overloaded(self, kind: Kind, batched: int) -> None:
+        """Raise Overloaded for a new call, before it spends time on joining a batch.
+
+        An overloaded process can complete calls only if the rejected ones cost it much less.
+
+        Args:
+            batched: the unfinished calls in batches of this kind.
+        """
+        for region in self._write_regions if kind is Kind.WRITE else self._regions:
+            if not region.needs_probe:
+                if self._lanes.get(region.url, kind).rejects(batched):
+                    raise _overloaded(region)
+                return
+
     async def _take_place(self, call: Call, kind: Kind) -> Lane:
         """Choose `call.region`, and wait for a place in its lane, which the caller must leave.
 
@@ -215,15 +229,15 @@ class Transport:
             if pause_s:
                 await current().sleep(pause_s)
             lane, queued_at = self._lanes.get(region.url, kind), monotonic()
-            if not call.fits(lane.backlog.wait_s):
-                raise call.note(_unsent(call, lane, "would time out"))
+            if call.size == 1 and lane.rejects():  # the calls of a batch were already checked
+                raise call.note(_overloaded(region))
             if await lane.enter(call, call.left_s(queued_at) - call.reserve_s):
                 if not region.backed_off_since(queued_at, monotonic()):
                     call.begin(monotonic())
                     return lane
                 lane.leave(call)
             elif call.left_s(monotonic()) <= call.reserve_s:
-                raise call.note(_unsent(call, lane, "timed out"))
+                raise call.note(_unsent(call, lane))
 
     async def _attempt(self, call: Call, lane: Lane, request: Request) -> Response | None:
         """Send to `call.region`. If it does not respond, note that in `call` and return None."""
@@ -448,11 +462,15 @@ def _too_stale(
     return TooStale(document, 503, 1.0)
 
 
-def _unsent(call: Call, lane: Lane, fate: str) -> Unreachable:
+def _unsent(call: Call, lane: Lane) -> Unreachable:
     """The error of a call that gets no place in time."""
     region = call.region
     is_silent = lane.silent_s >= STALLED_S or call.is_fair_try(lane.silent_s)
     if region.needs_probe or is_silent:
         return Unreachable(f"{region.name} did not respond to earlier requests", definite=True)
-    text = f"this client is overloaded: the call {fate} in its queue for {region.name}"
+    return _overloaded(region)
+
+
+def _overloaded(region: Region) -> Overloaded:
+    text = f"this client is overloaded: its queue for {region.name} is too long"
     return Overloaded(text, definite=True)

@@ -182,19 +182,40 @@ async def test_merged_calls_recover_from_a_pause_at_80_percent_load(game, region
     assert outcomes[-1].wait_s < 0.5
 
 
-@pytest.mark.parametrize("merge", [False, True])
-async def test_calls_that_would_time_out_in_the_queue_are_rejected_early(regions, merge):
+@pytest.mark.parametrize(("method", "merge"), [("add", False), ("add", True), ("rank", True)])
+async def test_lasting_overload_is_rejected_at_once_and_keeps_the_queue_short(
+    regions, method, merge
+):
     eu, _ = regions
-    capacity_per_s, seconds = 1_500 if merge else 150, 10
+    capacity_per_s, seconds = 1_500 if merge else 150, 12
     eu.cost_s, eu.cost_per_call_s = 0, 1 / capacity_per_s
     async with AsyncClient(eu.url, timeout_s=4, merge=merge) as game:
         await game.add("b", "first")
-        outcomes = await offer(partial(game.add, "b"), 2 * capacity_per_s, seconds)
-    succeeded = len(outcomes) - len(errors(outcomes))
-    assert succeeded >= 0.8 * capacity_per_s * seconds
-    overloaded = [each for each in outcomes if isinstance(each.error, Overloaded)]
-    assert all(each.error.definite for each in overloaded)
-    assert sum(each.wait_s < 1 for each in overloaded) > len(outcomes) / 10
+        call = partial(getattr(game, method), "b")
+        outcomes = await offer(call, 2 * capacity_per_s, seconds)
+    assert len(outcomes) - len(errors(outcomes)) >= 0.8 * capacity_per_s * seconds
+    late = outcomes[-len(outcomes) // 6 :]
+    assert len(errors(late)) > len(late) / 4
+    for error, wait_s in late:
+        if error:
+            assert (type(error), error.definite, wait_s) == (Overloaded, True, 0)
+            assert len(error.entries) == (method == "add")
+        else:
+            assert wait_s < 2
+
+
+async def test_periodic_bursts_that_fit_succeed_again_after_overload(regions):
+    eu, _ = regions
+    eu.cost_s, eu.cost_per_call_s = 0, 1 / 1_000
+    async with AsyncClient(eu.url, timeout_s=4) as game:
+        add = partial(game.add, "b")
+        await add("first")
+        assert errors(await offer(add, 2_000, 6))
+        for _ in range(4):
+            pause = asyncio.create_task(asyncio.sleep(2.5))
+            burst = await asyncio.gather(*(outcome_of(add(number)) for number in range(2_000)))
+            await pause
+    assert errors(burst) == []
 
 
 async def test_callers_with_shorter_timeouts_of_their_own_still_get_work_done(game):
