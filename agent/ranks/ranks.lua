@@ -249,6 +249,19 @@ local function anchored(step)
   return {stored, ahead, slices, tied}
 end
 
+-- How many rows of a member's set have its sort key.
+-- Its neighbors usually show that it is the only one.
+local function tied_around(part, step)
+  local key, count = part[OWN_KEY], 0
+  if not sets[2] and step.above > 0 and step.below > 0 then
+    local rows = part[SLICES][1][ROWS]
+    for i = 2, #rows, 2 do
+      count = count + (rows[i] == key and 1 or 0)
+    end
+  end
+  return count == 1 and 1 or call('ZCOUNT', step.home.key, key, key)
+end
+
 local function key_at(set, position)
   return call(RANGE, set.key, position, position, 'WITHSCORES')[2]
 end
@@ -435,7 +448,7 @@ for i, fields in ipairs(steps) do
   else
     part = anchored(step)
     if is_coarse and kind == 'around' and part and part[OWN_KEY] then
-      part[TIED] = call('ZCOUNT', home.key, part[OWN_KEY], part[OWN_KEY])
+      part[TIED] = tied_around(part, step)
     end
     if step.tie_rows_max > 0 and shard_count == 1 and not is_split and part and part[OWN_KEY] then
       add_whole_ties(part, step)

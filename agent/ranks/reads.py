@@ -26,7 +26,7 @@ from agent.ranks.shard_set import rebuilding
 from agent.ranks.sorted_sets import OwnShard, SortedSets, Source, Watermarks
 from agent.ranks.staleness import Staleness
 from agent.ranks.steps import NoIndex, Reading, Selection, Step
-from agent.ranks.ties import LookUp, TieBreaker, with_margin
+from agent.ranks.ties import LookUp, TieBreaker, with_margin, without_sorting
 from agent.ranks.views import View, shared_ranks, view_of
 from agent.scheduling.latency import Latency
 from agent.shards import NO_SHARD, shard_of
@@ -187,11 +187,12 @@ class Ranks:
             return await self._views(source, steps)
         views = await self._views(source, [*map(with_margin, steps)])
         read = partial(self._run_in_redis, board_window, profiles=profiles)
-        ordering = {
-            at: self._ties.ordered(board_window, step, view, read)
-            for at, (step, view) in enumerate(zip(steps, views, strict=True))
-            if neighbors or view.tied > 1
-        }
+        ordering = {}
+        for at, (step, view) in enumerate(zip(steps, views, strict=True)):
+            if (result := without_sorting(step, view)) is not None:  # a task would cost more
+                views[at] = result
+            else:
+                ordering[at] = self._ties.ordered(board_window, step, view, read)
         pending = [*ordering.values()]
         ordered = [await pending[0]] if len(pending) == 1 else await asyncio.gather(*pending)
         for at, view in zip(ordering, ordered, strict=True):
@@ -257,8 +258,6 @@ class Ranks:
         if not board_window.encoding.is_coarse:
             return await self._run_in_redis(board_window, step, profiles)
         view = await self._run_in_redis(board_window, with_margin(step), profiles)
-        if step.kind == "rank" and view.tied <= 1:
-            return view
         read = partial(self._run_in_redis, board_window, profiles=profiles)
         return await self._ties.ordered(board_window, step, view, read, cursor_ms)
 

@@ -53,10 +53,8 @@ class TieBreaker:
         Args:
             cursor_ms: the time of the cursor's row, if that was in a tie.
         """
-        if view.needs_no_sorting:
-            return view if step.kind == "rank" else _cut(view, step)
-        if view.tied > TIE_ROWS_MAX:
-            return replace(view if step.kind == "rank" else _cut(view, step), is_ordered=False)
+        if (result := without_sorting(step, view, cursor_ms)) is not None:
+            return result
         if not view.has_whole_ties:
             if step.kind == "rank":
                 view = await read(_widened(step, view.tied))
@@ -122,6 +120,16 @@ class TieBreaker:
             if known is not None and known[0] == board_window.encoding.score_of(composite):
                 times[member] = known[1]
         return times
+
+
+def without_sorting(step: Step, view: View, cursor_ms: int | None = None) -> View | None:
+    """The result of `TieBreaker.ordered`, if the order of Redis is right or has to be kept."""
+    if not view.needs_no_sorting:
+        if view.tied > TIE_ROWS_MAX:
+            view = replace(view, is_ordered=False)
+        elif view.tied > 1 or cursor_ms is not None or _has_tie(view.rows):
+            return None
+    return view if step.kind == "rank" else _cut(view, step)
 
 
 def with_margin(step: Step) -> Step:
