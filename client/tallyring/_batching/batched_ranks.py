@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from time import monotonic
 from typing import Any
 
 from tallyring._batching.batcher import Batcher, Part
@@ -32,12 +33,13 @@ class BatchedRanks:
 
     def __init__(self, transport: Transport, timeout_s: float) -> None:
         self._transport, self._timeout_s = transport, timeout_s
-        self._batcher = Batcher[dict[str, Any]](self._read_batch, HOLD_S)
+        self._batcher = Batcher[dict[str, Any]](transport, Kind.RANKS, self._read_batch, HOLD_S)
 
     async def read(self, read: Part, query: Query) -> dict[str, Any]:
         """Return a rank's JSON. `read` is its item in a batch, and `query` its options alone."""
-        self._transport.reject_if_overloaded(Kind.RANKS, self._batcher.unfinished_calls)
-        call = self._transport.call(self._timeout_s, ranks=True)
+        began_at = monotonic()
+        await self._transport.admit(Kind.RANKS, began_at)
+        call = self._transport.call(self._timeout_s, began_at=began_at, ranks=True)
         return await self._batcher.run(call, read, partial(self._read_alone, call, read, query))
 
     async def _read_alone(self, call: Call, read: Part, query: Query) -> Any:

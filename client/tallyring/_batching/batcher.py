@@ -21,13 +21,16 @@ from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from tallyring._host.scheduler import Outcome, Scheduler
 from tallyring._host.scheduling import PerScheduler
+from tallyring._http.admission import Admission
+from tallyring._http.lanes import Kind
 from tallyring._http.regions import Call, is_regional
-from tallyring._http.transport import Guard
+from tallyring._http.transport import Guard, Transport
 from tallyring.errors import TallyringError, Unreachable, copy_of
 
 CALLS_MAX = 16  # per batch; agents queue a larger one behind other large requests
 # Behind many unfinished batches, larger ones make calls cheaper, which clears the backlog sooner.
-BACKLOG_BATCHES, BACKLOG_CALLS_MAX = 16, 64
+BACKLOG_BATCHES = 16
+BACKLOG_CALLS_MAX = 100  # the most reads that an agent accepts in one request
 REQUESTS_MAX = 2  # calls gather behind this many lone ones, so a pair of calls is never delayed
 
 # From encoding a call or decoding a response. Any other may come from a signal's handler.
@@ -55,30 +58,21 @@ class _Departure:
     holds_until: float
 
 
-@dataclass(slots=True)
-class _Load:
-    """The calls in one scheduler's unfinished batches, for all shards."""
-
-    calls: int = 0
-
-
 class Batcher(Generic[Result]):
     """Merges one kind of call, separately for each scheduler.
 
     Args:
+        kind: that of the batch requests. Each call must first pass `Transport.admit` for it.
         hold_s: the longest that a call waits for others.
     """
 
-    def __init__(self, send_batch: SendBatch[Result], hold_s: float) -> None:
-        self._loads = loads = PerScheduler(lambda _scheduler: _Load())
-        self._queues = PerScheduler(
-            lambda scheduler, _shard: _Queue(scheduler, loads.get(), send_batch, hold_s)
-        )
+    def __init__(
+        self, transport: Transport, kind: Kind, send_batch: SendBatch[Result], hold_s: float
+    ) -> None:
+        def create_queue(scheduler: Scheduler, _shard: int) -> _Queue:
+            return _Queue(scheduler, transport.admissions.get(kind), send_batch, hold_s)
 
-    @property
-    def unfinished_calls(self) -> int:
-        """How many calls of the running scheduler are in batches that have not ended."""
-        return self._loads.get().calls
+        self._queues = PerScheduler(create_queue)
 
     async def run(
         self, call: Call, part: Part, send_alone: Callable[[], Awaitable[Result]], shard: int = 0
@@ -99,9 +93,9 @@ class _Queue:
     """The departures of the latest calls that are in flight, and the batch that gathers."""
 
     def __init__(
-        self, scheduler: Scheduler, load: _Load, send_batch: SendBatch[Any], hold_s: float
+        self, scheduler: Scheduler, admission: Admission, send_batch: SendBatch[Any], hold_s: float
     ) -> None:
-        self._scheduler, self._load = scheduler, load
+        self._scheduler, self._admission = scheduler, admission
         self._send_batch, self._hold_s = send_batch, hold_s
         self._recent = deque[_Departure](maxlen=REQUESTS_MAX)
         self._gathering: _Batch | None = None
@@ -120,7 +114,7 @@ class _Queue:
                 self._unfinished_batches += 1
             outcome = scheduler.outcome()
             batch.waiters.append(_Waiter(part, outcome))
-            self._load.calls += 1
+            self._admission.note_joined()
             has_backlog = self._unfinished_batches > BACKLOG_BATCHES
             if len(batch.waiters) >= (BACKLOG_CALLS_MAX if has_backlog else CALLS_MAX):
                 self._release(batch)
@@ -168,7 +162,7 @@ class _Queue:
         self._release(batch)
         with self._scheduler.lock:
             self._unfinished_batches -= 1
-            self._load.calls -= len(batch.waiters)
+            self._admission.note_ended(len(batch.waiters))
         if batch.departure is not None:
             self.arrive(batch.departure)
         for waiter in batch.waiters:

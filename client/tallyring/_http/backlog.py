@@ -1,10 +1,14 @@
 """Decides when a lane's queue is too long for new calls. It has no clock: `now` is in seconds.
 
-A queue may grow until it needs a whole timeout, so a burst that can finish in time is accepted. But
-a queue of that length must not last. Every call would be slow, and the garbage collector would
-spend a busy process's time on the waiting calls. So a rejection lowers the allowed wait to SHORT_S.
-A later queue may also use the time between that rejection and its own beginning. Periodic bursts
-that the client can send therefore regain the room that they need, but lasting overload does not.
+A queue may grow until it needs a whole timeout, so a burst that can finish in time is accepted.
+While an event loop is busy starting calls, it completes far fewer than it will once they stop. So a
+low rate cannot tell a burst from lasting overload, and a new queue may grow at any rate for over
+half a timeout.
+
+But a long queue must not last. Every call would be slow, and the garbage collector would spend a
+busy process's time on the waiting calls. So a rejection lowers the allowed wait to SHORT_S. A later
+queue may also use the time between that rejection and its own beginning. Periodic bursts that the
+client can send therefore regain the room that they need, but lasting overload does not.
 """
 
 from __future__ import annotations
@@ -16,11 +20,11 @@ PERIOD_S = 0.5  # over which one rate is measured
 PERIODS = 3
 GROWING = 1.1  # a lane whose places grew by this factor in a period will soon be faster
 SHORT_S = 0.5
-BATCHED_MIN = 256  # so many calls in batches fill a lane's first places, and do not wait
+BURST_SHARE = 0.6  # of the allowed wait, for which a new queue may grow at any rate
 
 
 class Backlog:
-    """The calls that wait in a lane, and the rate at which it completes them.
+    """The rate at which a lane completes the calls that wait.
 
     The rate is optimistic, because a call that is rejected by mistake is lost. It is the best of
     the latest periods, so a pause of the process or the region has no effect. Until calls have
@@ -28,38 +32,34 @@ class Backlog:
 
     Args:
         patience_s: how long a new call can wait.
-
-    calls: how many are waiting. A batch counts as its calls.
     """
 
     def __init__(self, patience_s: float) -> None:
-        self.calls = 0
         self._patience_s = patience_s
         self._rates = deque[float](maxlen=PERIODS)  # in calls per second
         self._began_at: float | None = None
         self._places, self._completed = 0.0, 0
         self._rejected_at, self._allowed_s = -inf, patience_s
+        self._empty_at = -inf
 
-    def rejects(self, batched: int, now: float) -> bool:
-        """Whether to reject a new call.
-
-        Args:
-            batched: the unfinished calls in batches, if the new call may join one. A busy event
-                loop starts thousands of calls before the first of their batches reaches the lane.
-        """
-        self._reset_if_idle(now)
-        waiting = max(self.calls, batched - BATCHED_MIN)
+    def rejects(self, waiting: int, now: float) -> bool:
+        """Whether to reject a new call, behind so many others."""
         if not waiting:
+            self._reset_if_calm(now)
+            self._empty_at = now
             self._allowed_s = min(SHORT_S + now - self._rejected_at, self._patience_s)
             return False
-        if len(self._rates) < PERIODS or waiting <= self._allowed_s * max(self._rates):
+        if len(self._rates) < PERIODS or now - self._empty_at < BURST_SHARE * self._allowed_s:
+            return False
+        if waiting <= self._allowed_s * max(self._rates):
             return False
         self._rejected_at, self._allowed_s = now, min(SHORT_S, self._patience_s)
         return True
 
-    def note_response(self, calls: int, places: float, now: float) -> None:
+    def note_response(self, calls: int, waiting: int, places: float, now: float) -> None:
         """Count the calls that a response has completed."""
-        self._reset_if_idle(now)
+        if not waiting:
+            self._reset_if_calm(now)
         if self._began_at is not None:
             self._completed += calls
             if now - self._began_at < PERIOD_S:
@@ -68,10 +68,10 @@ class Backlog:
             self._rates.append(inf if is_growing else self._completed / (now - self._began_at))
         self._began_at, self._places, self._completed = now, places, 0
 
-    def _reset_if_idle(self, now: float) -> None:
+    def _reset_if_calm(self, now: float) -> None:
         """A lane that neither queues nor rejects calls does less than it could."""
         calm_s = now - self._rejected_at
-        if self.calls or calm_s < SHORT_S:
+        if calm_s < SHORT_S:
             return
         self._began_at = None
         if calm_s >= self._patience_s:

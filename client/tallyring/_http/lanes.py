@@ -17,11 +17,12 @@ from typing import NamedTuple
 from weakref import ref
 
 from tallyring._host.scheduler import Outcome, Scheduler
+from tallyring._http.admission import Admission
 from tallyring._http.backlog import Backlog
 from tallyring._http.regions import Call
 
 PLACES_MIN, PLACES_MAX = 16, 256
-CALLS_MAX = 4_096  # in flight, beyond which a lane of large batches does not grow
+BATCHED_MIN = 256  # so many calls in batches fill the first places, and do not wait
 GROWTH = 0.5  # the places that one response adds; each new place costs a handshake
 LASTING_S = 1.0  # for how long the oldest calls must keep giving up before the newest go first
 STALLED_S = 2.0  # without a response, after which the calls in a queue try another region
@@ -72,27 +73,31 @@ class Lane:
     until the queue is empty.
 
     Args:
+        admission: the calls that will use this lane in batches.
         patience_s: how long a new call can wait. Streams have no deadline.
 
     silent_s: for how much of its own time the region has responded to none of the attempts.
     """
 
-    def __init__(self, scheduler: Scheduler, _url: str, kind: Kind, *, patience_s: float) -> None:
-        self._scheduler = scheduler
+    def __init__(
+        self, scheduler: Scheduler, kind: Kind, admission: Admission, patience_s: float
+    ) -> None:
+        self._scheduler, self.admission = scheduler, admission
         self._places_min = PLACES_MAX if kind in _DELAYED_KINDS else PLACES_MIN
         self._places = float(self._places_min)
         # A signal's handler can raise before `leave`. The place is then freed with its holder.
         self._holders: set[ref[Call]] = set()
         self._waiters = deque[_Waiter]()  # sorted by time; may include some that have left
+        self._queued_calls = 0  # a batch counts as its calls
         self._backlog = Backlog(inf if kind is Kind.STREAM else patience_s)
         self._losing_since = inf
         self._is_overloaded = False
         self._responded_at, self.silent_s = -inf, 0.0
 
-    def rejects(self, batched: int = 0) -> bool:
+    def rejects(self) -> bool:
         """Apply `Backlog.rejects`, unless the queue is long because the region is silent."""
         with self._scheduler.lock:
-            return self.silent_s < STALLED_S and self._backlog.rejects(batched, monotonic())
+            return self.silent_s < STALLED_S and self._backlog.rejects(self._waiting, monotonic())
 
     async def enter(self, holder: Call, patience_s: float) -> bool:
         """Take a place, which `holder` must `leave`. False after `patience_s`, or `dismiss`."""
@@ -109,14 +114,16 @@ class Lane:
                 insort(self._waiters, waiter, key=attrgetter("gives_up_at"))
             else:
                 self._waiters.append(waiter)
-            self._backlog.calls += holder.size
+            self._queued_calls += holder.size
             self._admit_waiters()
         is_admitted = False
         try:
-            is_admitted = bool(await self._scheduler.wait(waiter.admitted, patience_s))
+            has_place = await self._scheduler.wait(waiter.admitted, patience_s)
+            # A busy event loop may continue this call long after it was given a place.
+            is_admitted = bool(has_place) and monotonic() < waiter.gives_up_at
         finally:
             with self._scheduler.lock:
-                self._backlog.calls -= holder.size
+                self._queued_calls -= holder.size
             if not is_admitted:
                 self.leave(holder)
         return is_admitted
@@ -155,10 +162,15 @@ class Lane:
         self._responded_at, self.silent_s = monotonic(), 0.0
         if is_busy:
             self._places = max(self._places - 1, self._places_min)
-        elif self._waiters and not was_loop_behind and self._places * call.size < CALLS_MAX:
+        elif self._waiters and not was_loop_behind:
             self._places = min(self._places + GROWTH, PLACES_MAX)
         with self._scheduler.lock:
-            self._backlog.note_response(call.size, self._places, self._responded_at)
+            self._backlog.note_response(call.size, self._waiting, self._places, self._responded_at)
+
+    @property
+    def _waiting(self) -> int:
+        """A busy event loop starts thousands of calls before their batches reach the lane."""
+        return max(self._queued_calls, self.admission.calls - BATCHED_MIN)
 
     def _admit(self, holder: Call) -> None:
         self._holders.add(ref(holder, self._holders.discard))

@@ -18,6 +18,7 @@ import msgspec
 from tallyring._host.background import Background
 from tallyring._host.scheduling import PerScheduler, current
 from tallyring._host.timer import Expired, Timer
+from tallyring._http.admission import Admission
 from tallyring._http.endpoints import without_credentials
 from tallyring._http.events import Events
 from tallyring._http.exchange import (
@@ -90,7 +91,10 @@ class Transport:
         self._player_header: dict[str, str] = {}
         self._connections = Connections(token, trust, background.in_thread)
         patience_s = max(timeout_s - reserve_of(timeout_s), 0)
-        self._lanes = PerScheduler(partial(Lane, patience_s=patience_s))  # by URL and kind
+        self.admissions = admissions = PerScheduler(lambda scheduler, _kind: Admission(scheduler))
+        self._lanes = PerScheduler(
+            lambda scheduler, _url, kind: Lane(scheduler, kind, admissions.get(kind), patience_s)
+        )
         self._submit = background.submit
 
     def for_player(self, player: Id) -> Transport:
@@ -177,6 +181,8 @@ class Transport:
         request = Request(method, path, silence_s, _given(query), headers, content, decode)
         kind = kind or kind_of(request)
         call.redis_read = redis_read_of(request)
+        if call.size > 1:  # a batch may have waited for a busy event loop since `admit`
+            self._reject_if_late(kind, call.deadline)
         while True:
             lane = await self._take_place(call, kind)
             region = call.region
@@ -203,19 +209,36 @@ class Transport:
             if self._is_players_limit(error):
                 raise error
 
-    def reject_if_overloaded(self, kind: Kind, batched: int) -> None:
-        """Raise Overloaded for a new call, before it spends time on joining a batch.
+    async def admit(self, kind: Kind, began_at: float) -> None:
+        """Wait until a new call may be prepared for a batch.
 
-        An overloaded process can complete calls only if the rejected ones cost it much less.
+        An overloaded process can complete calls only if those that wait, or are rejected, cost it
+        much less.
 
-        Args:
-            batched: the unfinished calls in batches of this kind.
+        Raises:
+            Overloaded, Unreachable: it cannot be sent in time.
         """
-        for region in self._write_regions if kind is Kind.WRITE else self._regions:
+        region = self._preferred(kind)
+        lane = self._lanes.get(region.url, kind)
+        if not region.needs_probe and lane.rejects():
+            raise _overloaded(region)
+        if lane.admission.is_full:
+            deadline = began_at + self._timeout_s
+            await lane.admission.wait(deadline)
+            self._reject_if_late(kind, deadline)
+
+    def _reject_if_late(self, kind: Kind, deadline: float) -> None:
+        """Do not start a request whose outcome would probably be unknown at its deadline."""
+        if deadline - monotonic() <= reserve_of(self._timeout_s):
+            call = Call([self._preferred(kind)], monotonic(), timeout_s=self._timeout_s)
+            raise _unsent(call, self._lanes.get(call.region.url, kind))
+
+    def _preferred(self, kind: Kind) -> Region:
+        regions = self._write_regions if kind is Kind.WRITE else self._regions
+        for region in regions:
             if not region.needs_probe:
-                if self._lanes.get(region.url, kind).rejects(batched):
-                    raise _overloaded(region)
-                return
+                return region
+        return regions[0]
 
     async def _take_place(self, call: Call, kind: Kind) -> Lane:
         """Choose `call.region`, and wait for a place in its lane, which the caller must leave.
@@ -404,10 +427,18 @@ class Transport:
         """Close the connections."""
         self._connections.close()
 
-    def call(self, timeout_s: float, *, writes: bool = False, **options: Any) -> Call:
-        """Start a call, whose deadline runs from now. `options` are those of `Call`."""
+    def call(
+        self,
+        timeout_s: float,
+        *,
+        writes: bool = False,
+        began_at: float | None = None,
+        **options: Any,
+    ) -> Call:
+        """Start a call, whose time runs from `began_at` or now. `options` are those of `Call`."""
         regions = self._write_regions if writes else self._regions
-        return Call(regions, monotonic(), timeout_s=timeout_s, **options)
+        began_at = monotonic() if began_at is None else began_at
+        return Call(regions, began_at, timeout_s=timeout_s, **options)
 
 
 def _note_response(call: Call, lane: Lane, response: Response, timer: Timer) -> None:

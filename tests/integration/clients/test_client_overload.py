@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import pytest
 from tallyring import AsyncClient, Entry, Overloaded, TallyringError, TooStale, Unreachable
-from tallyring._batching.batcher import BACKLOG_CALLS_MAX
+from tallyring._batching.batcher import BACKLOG_CALLS_MAX, CALLS_MAX, REQUESTS_MAX
 
 from cluster.commands.operations.certificate_authority import create_authority, issue
 from tests.integration.fixtures.scripted_region import scripted_region
@@ -23,6 +23,7 @@ pytestmark = pytest.mark.virtual_time
 
 COST_S, CAPACITY_PER_S, TIMEOUT_S = 0.01, 100, 10
 PLACES_MIN, PLACES_MAX = 16, 256
+BUSY_PER_S, ROOM = 2_500, 64
 
 
 @pytest.fixture(autouse=True)
@@ -202,6 +203,97 @@ async def test_lasting_overload_is_rejected_at_once_and_keeps_the_queue_short(
             assert len(error.entries) == (method == "add")
         else:
             assert wait_s < 2
+
+
+def with_start_cost(region, method):
+    """Give merged calls a capacity of BUSY_PER_S, of which starting them takes the larger part."""
+    region.cost_s, region.cost_per_call_s = 0, 0.3 / BUSY_PER_S
+
+    async def call(number):
+        region.spend(0.7 / BUSY_PER_S)
+        return await method("b", number)
+
+    return call
+
+
+@pytest.mark.parametrize(("method", "multiple", "seconds"), [("add", 2, 3.5), ("rank", 3, 2.5)])
+async def test_a_burst_that_fits_succeeds_although_starting_it_occupies_the_loop(
+    game, regions, method, multiple, seconds
+):
+    call = with_start_cost(regions[0], getattr(game, method))
+    await game.add("b", "first")
+    outcomes = await offer(call, multiple * BUSY_PER_S, seconds)
+    assert errors(outcomes) == []
+    assert max(each.wait_s for each in outcomes) > 2
+
+
+@pytest.fixture
+def small_room(monkeypatch):
+    monkeypatch.setattr("tallyring._http.admission.BATCHED_MAX", ROOM)
+
+
+@pytest.mark.usefixtures("small_room")
+class TestCallsThatWaitForRoomInABatch:
+    async def test_they_follow_the_others_to_the_next_region(self, game, regions):
+        eu, us = regions
+        await game.add("b", "first")
+        eu.freeze()
+        outcomes = await offer(partial(game.add, "b"), 100 * ROOM, 0.1)
+        assert errors(outcomes) == []
+        assert us.stored == dict.fromkeys(map(str, range(10 * ROOM)), 1)
+
+    @pytest.mark.parametrize("method", ["add", "rank"])
+    async def test_they_time_out_unsent_if_the_only_region_is_frozen(self, regions, method):
+        eu, _ = regions
+        async with AsyncClient(eu.url, timeout_s=2) as game:
+            await game.add("b", "first")
+            eu.freeze()
+            calls = (getattr(game, method)("b", number) for number in range(10 * ROOM))
+            outcomes = await asyncio.gather(*map(outcome_of, calls))
+        assert {type(each.error) for each in outcomes} == {Unreachable}
+        assert all(each.error.definite for each in outcomes[2 * ROOM :])
+        assert max(each.wait_s for each in outcomes) <= 2.2
+
+    async def test_a_batch_is_not_sent_just_before_its_deadline(self, game, regions):
+        eu, loop = regions[0], asyncio.get_running_loop()
+        await game.add("b", "first")
+        eu.stored.clear()
+        calls = asyncio.gather(*(outcome_of(game.add("b", number)) for number in range(3 * ROOM)))
+        await asyncio.sleep(0)
+        loop.now_s += 0.95 * TIMEOUT_S
+        outcomes = await calls
+        assert {type(each.error) for each in outcomes[REQUESTS_MAX:]} == {Overloaded}
+        assert len(eu.stored) <= REQUESTS_MAX
+
+    async def test_cancelled_ones_leak_no_room(self, game, regions):
+        eu, _ = regions
+        eu.cost_s = 0
+        await game.add("b", "first")
+        for iterations in range(30):
+            calls = [asyncio.create_task(game.add("b", number)) for number in range(3 * ROOM)]
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            for call in calls:
+                call.cancel()
+            await asyncio.wait(calls)
+        await asyncio.sleep(1)
+        eu.held = lambda _request: True
+        async with asyncio.TaskGroup() as calls:
+            for number in range(2 * ROOM):
+                calls.create_task(game.add("b", number))
+            await asyncio.sleep(0.5)
+            in_flight = eu.in_flight
+            eu.released.set()
+        assert in_flight == REQUESTS_MAX + ROOM // CALLS_MAX
+
+    async def test_those_that_join_no_batch_pass_their_room_on(self, game, regions):
+        eu, _ = regions
+        eu.cost_s = 0
+        await game.add("b", "first")
+        adds = [game.add("b", number) for number in range(2 * ROOM)]
+        likes = [game.like("b", number, "ann") for number in range(3 * ROOM)]
+        outcomes = await asyncio.wait_for(asyncio.gather(*map(outcome_of, adds + likes)), 1)
+        assert errors(outcomes) == []
 
 
 async def test_periodic_bursts_that_fit_succeed_again_after_overload(regions):
