@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from typing import Any
 
 from tallyring.entry import Entry
 from tallyring.errors import Malformed, invalid
 from tallyring.ids import normalized
+
+_RANGE = re.compile(r"(hour|day|week|month|year):.*\.\.")  # a season's name may contain ".." too
+
+
+def is_range(window: object) -> bool:
+    """Whether a window is a range, such as `day:2026-12-01..2026-12-15`."""
+    return isinstance(window, str) and _RANGE.match(window) is not None
 
 
 def to_id(field: str, value: object) -> str:

@@ -10,6 +10,7 @@ from tallyring._batching.batcher import Batcher, Part
 from tallyring._http.lanes import Kind
 from tallyring._http.regions import Call
 from tallyring._http.transport import Guard, Query, Transport, path_of
+from tallyring.arguments import is_range
 from tallyring.batch_reads import READS_PATH
 from tallyring.errors import Refused, refusal
 
@@ -18,7 +19,9 @@ NEIGHBORS_MAX = 10  # a rank with more would delay the others
 
 
 def is_mergeable(read: Part) -> bool:
-    """Whether a read certainly means the same in JSON as in a query string."""
+    """Whether a read certainly means the same in JSON as in a query string, and is quick."""
+    if is_range(read.get("window")):
+        return False
     neighbors = read.get("neighbors")
     if type(neighbors) is not int or not 0 <= neighbors <= NEIGHBORS_MAX:
         return False

@@ -34,6 +34,7 @@ class Kind(Enum):
     READ = auto()  # never needs the agent's Redis
     RANKS = auto()  # always needs it
     LOOKUP = auto()  # needs it in some windows
+    RANGE = auto()  # may wait for its computation
     WRITE = auto()
     READ_AFTER = auto()
     RANKS_AFTER = auto()
@@ -52,7 +53,7 @@ WITH_AFTER = {
     Kind.WRITE: Kind.WRITE_AFTER,
 }
 # The agent delays these on purpose, so they need many places from the start.
-_DELAYED_KINDS = frozenset({*WITH_AFTER.values(), Kind.RANKED_WRITE, Kind.REPLICATED})
+_DELAYED_KINDS = frozenset({*WITH_AFTER.values(), Kind.RANGE, Kind.RANKED_WRITE, Kind.REPLICATED})
 
 
 class _Waiter(NamedTuple):

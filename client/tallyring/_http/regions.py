@@ -13,6 +13,9 @@ its board counts as unknown only if every region says so.
 
 A region that reports stale ranks is still tried first, so that its response is available as a last
 resort. The call then looks for current ranks with one brief attempt in each of its `alternatives`.
+
+The first read of a range waits in the agent, and may end in `rebuilding`. Neither is a fault of the
+region, and another region would have to start the computation again, so the call stays.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ from tallyring.errors import (
     NotReplicated,
     RankStoreDown,
     RateLimited,
+    Rebuilding,
     Refused,
     Removed,
     TallyringError,
@@ -44,11 +48,12 @@ BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 5.0
 ELSEWHERE_S = 0.05  # a region is delayed by this much to make a call prefer any other
 PROBE_S = 1.0  # while one call retries a failed region, other calls avoid it for this long
 IN_PROGRESS_S = 900.0  # the longest extension of a deadline while an agent reports progress
+RANGE_S = 4.0  # an agent lets the read of a range wait 3 s
 RESERVE_MAX_S = 5.0  # see `Call.reserve_s`
 MOVE_CHECK_S = 4.0  # between a stream's checks of nearer regions; its first page waits for none
 FAILED_MOVE_S = 30.0  # for how long a stream avoids a region that it failed to move to
 
-RedisRead: TypeAlias = Literal["ranks", "lookup"]
+RedisRead: TypeAlias = Literal["ranks", "lookup", "range"]
 """Reads that may wait for the agent's Redis. If they fail, its other reads may still work."""
 
 
@@ -216,6 +221,11 @@ class Call:
         """Whether all failed attempts certainly stored nothing."""
         return self._is_definite
 
+    @property
+    def reads_range(self) -> bool:
+        """Whether the agent may have to compute a range first."""
+        return self.redis_read == "range"
+
     def seek_board(self, error: Refused) -> bool:
         """Exclude the latest attempt's region, which lacks a board. False if it was the last.
 
@@ -299,9 +309,13 @@ class Call:
         error.definite = self._is_definite
         return self._error
 
+    def note_deadline(self, error: Unreachable) -> TallyringError:
+        """As `note`, for an attempt that had too little time. `Rebuilding` says more than that."""
+        return self._error if isinstance(self._error, Rebuilding) else self.note(error)
+
     def is_fair_try(self, elapsed_s: float) -> bool:
         """Whether a timeout is the region's fault. `elapsed_s` excludes local stalls."""
-        return elapsed_s >= self._timeout_s / 2
+        return elapsed_s >= max(self._timeout_s / 2, RANGE_S if self.reads_range else 0)
 
     def failed(self, region: Region, error: TallyringError, now: float) -> None:
         """Record why an attempt failed, and when each region may be tried again.
@@ -329,6 +343,10 @@ class Call:
             case RateLimited():  # trying another region would evade the limit
                 until = now + error.retry_after_s
                 self._retry_at = dict.fromkeys((each.url for each in self._regions), until)
+            case Rebuilding() if self.reads_range:
+                until = now + error.retry_after_s
+                self._retry_at = {each.url: until + ELSEWHERE_S for each in self._regions}
+                self._retry_at[region.url] = until
             case Unavailable() if error.document.get("in_progress"):
                 self._regions = [region]  # only this region has the work in progress
                 until = now + error.retry_after_s
@@ -355,7 +373,7 @@ class Call:
         """Record a success. Later rank reads avoid the regions that could not serve this call."""
         region.failures, region.free_at, region.needs_probe = 0, -inf, False
         if self.ranks:
-            for lagging in self._lagging:
+            for lagging in () if self.reads_range else self._lagging:  # a range lags by design
                 lagging.avoid_ranks_until = now + BACKOFF_MAX_S
             self._lagging.clear()
             region.avoid_ranks_until = -inf

@@ -179,8 +179,8 @@ class Transport:
         headers = self._player_header | ({} if content is None else JSON_BODY)
         silence_s = REPLICATED_S if query.get("ack") == "replicated" else ANSWER_S
         request = Request(method, path, silence_s, _given(query), headers, content, decode)
-        kind = kind or kind_of(request)
-        call.redis_read = redis_read_of(request)
+        call.redis_read = redis_read_of(request, body)
+        kind = kind or kind_of(request, call.redis_read)
         if call.size > 1:  # a batch may have waited for a busy event loop since `admit`
             self._reject_if_late(kind, call.deadline)
         while True:
@@ -282,7 +282,7 @@ class Transport:
             elif call.is_fair_try(timer.own_s):
                 call.failed(region, late, monotonic())
             else:
-                raise call.note(late) from None
+                raise call.note_deadline(late) from None
         else:
             _note_response(call, lane, response, timer)
             return response
@@ -311,7 +311,7 @@ class Transport:
     async def _try_alternative(
         self, call: Call, region: Region, request: Request
     ) -> Response | None:
-        lane = self._lanes.get(region.url, kind_of(request))
+        lane = self._lanes.get(region.url, kind_of(request, call.redis_read))
         if not await lane.enter(call, call.left_s(monotonic()) - call.reserve_s):
             return None
         now = monotonic()
@@ -325,7 +325,7 @@ class Transport:
             region.no_alternative(monotonic(), timed_out=False)
         except OutOfTime:
             if timer.own_s >= ALTERNATIVE_S or call.is_fair_try(timer.own_s):
-                region.no_alternative(monotonic(), timed_out=True)
+                region.no_alternative(monotonic(), timed_out=not call.reads_range)
         else:
             return response
         finally:
@@ -360,6 +360,7 @@ class Transport:
                 headers["Last-Event-ID"] = newest
             request = Request("GET", path, SILENCE_S, params, headers)
             page_request = Request("GET", page_path, ANSWER_S, params)
+            call.redis_read = redis_read_of(page_request)
             waits_s = SILENCE_S if including is None else call.share_s(left_s, monotonic())
             error: TallyringError = Unreachable(f"{region.name} closed the stream")
             timer = Timer(inf, waits_s, partial(_divert_if_stalled, call, lane))
@@ -450,7 +451,7 @@ def _divert_if_stalled(call: Call, lane: Lane, own_s: float) -> None:
     """Do not let a queue grow until the attempts at its head time out."""
     lane.note_silence(own_s)
     is_stalled = lane.has_waiters and min(own_s, lane.silent_s) >= STALLED_S
-    if is_stalled and call.others_available(monotonic()):
+    if is_stalled and not call.reads_range and call.others_available(monotonic()):
         call.region.needs_probe = True
         lane.dismiss()
 

@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 from tallyring._host.background import Background
 from tallyring._host.process import notice_fork, reset_after_fork
 from tallyring.answers import Among, GroupSize, Page, Rank, RankedEntry
-from tallyring.arguments import to_id
+from tallyring.arguments import is_range, to_id
 from tallyring.blocking import Blocking, iterates, take, waits
 from tallyring.entry import COUNTERS, Clock
 from tallyring.errors import Rebuilding, TallyringError, TooStale, UnknownWindow
@@ -219,6 +219,9 @@ class AsyncReader:
         query: Callable[[MergedRead], Awaitable[T]],
     ) -> tuple[BoardIndex, MergedRead, T]:
         """Resolve a window and run a query on its shards."""
+        if is_range(window):  # its keys may exist in only some shards
+            detail = f"window: the range {window!r} cannot be read directly from Redis"
+            raise error("malformed", 400, detail, hint="read it from an agent, with Client")
         cached = self._discovery.cached(board)
 
         async def attempt(index: BoardIndex) -> tuple[BoardIndex, MergedRead, T]:

@@ -53,6 +53,8 @@ class Region {
   isReady = true;
   /** Requests for which this returns true get no response. */
   holds = () => false;
+  /** If set, the status and code of every response. */
+  problem;
   stored = [];
   paths = [];
   inFlight = 0;
@@ -70,6 +72,10 @@ class Region {
       this.inFlight -= 1;
     }
     now += this.costMs;
+    if (this.problem) {
+      const headers = { "Content-Type": "application/problem+json", "Retry-After": "1" };
+      return new Response(JSON.stringify({ ...this.problem, definite: true }), { status: this.problem.status, headers });
+    }
     if (url.pathname.endsWith("/live")) {
       const start = (stream) => stream.enqueue(new TextEncoder().encode("event: top\ndata: {}\n\n"));
       return new Response(new ReadableStream({ start }));
@@ -504,4 +510,53 @@ virtual("at close, no write that a region has received is definite", async () =>
     assert.equal(thrown.length, 11);
     assert.ok(thrown.every((error) => !error.definite));
   }
+});
+
+const RANGE = "day:2026-12-01..2026-12-15";
+const COMPUTING_MS = 3_000;
+const RANGE_READS = {
+  top: (game) => game.top("b", { window: RANGE }),
+  batch: (game) => game.read([{ board: "b", window: RANGE, limit: 1 }]),
+  live: (game) => game.live("b", { window: RANGE }).next(),
+};
+
+for (const problem of [{ status: 503, code: "rebuilding" }, { status: 429, code: "rate_limited" }]) {
+  for (const [name, read] of Object.entries(RANGE_READS)) {
+    virtual(`${name} of a range is retried in the same region after ${problem.code}`, async () => {
+      const { game, eu, us } = ring();
+      eu.problem = problem;
+      setTimeout(() => (eu.problem = undefined), 1_500);
+      await read(game);
+      assert.deepEqual([eu.paths.length, us.paths.length], [3, 0]);
+    });
+  }
+}
+
+virtual("a range that is not ready in time throws rebuilding", async () => {
+  const { game, eu, us } = ring();
+  Object.assign(eu, { delayMs: COMPUTING_MS, problem: { status: 503, code: "rebuilding" } });
+  await assert.rejects(RANGE_READS.top(game), { code: "rebuilding" });
+  assert.deepEqual(us.paths, []);
+});
+
+virtual("slow ranges neither delay nor move other reads", async () => {
+  const { game, eu, us } = ring({ merge: true, timeoutMs: 2_500 });
+  eu.costMs = 0;
+  eu.holds = (url) => url.searchParams.has("window");
+  for (let round = 0; round < 2; round++) {
+    const ranges = burst((number) => game.rank("b", number, { window: RANGE }), PLACES_MAX + 1);
+    const others = await burst((number) => game.rank("b", number), 20);
+    assert.deepEqual(errors(others), []);
+    assert.ok(longestMs(others) < 100);
+    assert.equal(errors(await ranges).length, PLACES_MAX + 1);
+  }
+  await game.rank("b", "m");
+  assert.deepEqual(us.paths, []);
+});
+
+virtual("a range fails over from a frozen region", async () => {
+  const { game, eu, us } = ring();
+  eu.holds = () => true;
+  await RANGE_READS.top(game);
+  assert.equal(us.paths.length, 1);
 });

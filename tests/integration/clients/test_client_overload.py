@@ -13,7 +13,15 @@ from functools import partial
 from typing import NamedTuple
 
 import pytest
-from tallyring import AsyncClient, Entry, Overloaded, TallyringError, TooStale, Unreachable
+from tallyring import (
+    AsyncClient,
+    Entry,
+    Overloaded,
+    Rebuilding,
+    TallyringError,
+    TooStale,
+    Unreachable,
+)
 from tallyring._batching.batcher import BACKLOG_CALLS_MAX, CALLS_MAX, REQUESTS_MAX
 
 from cluster.commands.operations.certificate_authority import create_authority, issue
@@ -595,3 +603,59 @@ async def test_other_reads_prefer_another_region_after_ranks_have_timed_out(game
     eu.held = lambda _request: True
     await game.rank("b", "m")
     assert (await outcome_of(game.request("GET", "/v1/counters/c"))).wait_s < 0.1
+
+
+RANGE, COMPUTING_S = "day:2026-12-01..2026-12-15", 3
+
+
+async def first_page(game):
+    async with aclosing(game.live("b", window=RANGE)) as pages:
+        return await anext(pages)
+
+
+@pytest.mark.parametrize("error", [(503, "rebuilding"), (429, "rate_limited")])
+@pytest.mark.parametrize(
+    ("path", "read"),
+    [
+        ("/v1/boards/b/entries", lambda game: game.top("b", window=RANGE)),
+        ("/v1/ranks", lambda game: game.read([{"board": "b", "window": RANGE, "member": "m"}])),
+        ("/v1/boards/b/live", first_page),
+    ],
+)
+async def test_a_range_is_retried_in_the_same_region(game, regions, path, read, error):
+    eu, us = regions
+    eu.errors[path] = error
+    asyncio.get_running_loop().call_later(1.5, eu.errors.clear)
+    await read(game)
+    assert eu.paths.total() > 1
+    assert not us.paths
+
+
+async def test_a_range_that_is_not_ready_in_time_raises_rebuilding(game, regions):
+    eu, us = regions
+    eu.delay_s, eu.errors["/v1/boards/b/entries"] = COMPUTING_S, (503, "rebuilding")
+    with pytest.raises(Rebuilding):
+        await game.top("b", window=RANGE)
+    assert not us.paths
+
+
+async def test_slow_ranges_neither_delay_nor_move_other_reads(regions):
+    eu, us = regions
+    eu.cost_s, eu.held = 0, lambda request: "window" in request.query
+    async with AsyncClient([eu.url, us.url], timeout_s=2.5) as game:
+        for _ in range(2):
+            reads = (game.rank("b", number, window=RANGE) for number in range(PLACES_MAX + 1))
+            ranges = asyncio.gather(*map(outcome_of, reads))
+            others = await asyncio.gather(*(outcome_of(game.rank("b", n)) for n in range(20)))
+            assert errors(others) == []
+            assert max(each.wait_s for each in others) < 0.1
+            assert len(errors(await ranges)) == PLACES_MAX + 1
+        await game.rank("b", "m")
+    assert not us.paths
+
+
+async def test_a_range_fails_over_from_a_frozen_region(game, regions):
+    eu, us = regions
+    eu.held = lambda _request: True
+    await game.top("b", window=RANGE)
+    assert us.paths["entries"] == 1

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 7cce378270b546db
+// Made by `make typescript` from 9085aee8124f296e
 import { type Query, type Transport } from "../http/transport.js";
 /** `where` and `query` are those of the request that reads this rank alone. */
 type RankRead = {

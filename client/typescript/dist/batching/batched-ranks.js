@@ -1,7 +1,8 @@
-// Made by `make typescript` from 7cce378270b546db
+// Made by `make typescript` from 9085aee8124f296e
 /** Reads single ranks, merged with concurrent ones into `POST /v1/ranks`. */
 import { refusal } from "../errors.js";
 import { READS_PATH } from "../http/transport.js";
+import { isRange } from "../ranges.js";
 import { Batcher } from "./batcher.js";
 const HOLD_MS = 10;
 const NEIGHBORS_MAX = 10; // a rank with more would delay the others
@@ -10,6 +11,8 @@ export function isMergeable({ board, query }) {
     const { window, group, neighbors = 0, previous, exact, profiles, compare, details = true } = query;
     if (compare !== undefined || details !== true || typeof board !== "string")
         return false;
+    if (isRange(window))
+        return false; // its computation would delay the others
     if (typeof neighbors !== "number" || !Number.isInteger(neighbors))
         return false;
     if (neighbors < 0 || neighbors > NEIGHBORS_MAX)

@@ -1,10 +1,10 @@
-// Made by `make typescript` from 51b0a9d63e8619df
+// Made by `make typescript` from d2f142e0896f6da8
 export declare const TIMER_MAX_MS: number;
 /**
  * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does
- * in some windows. A stream holds its place only while it opens.
+ * in some windows. A `range` may wait for its computation. A stream holds its place only while it opens.
  */
-export type Kind = `${"read" | "ranks" | "lookup" | "write"}${"" | "After"}` | "rankedWrite" | "replicated" | "outbox" | "stream";
+export type Kind = `${"read" | "ranks" | "lookup" | "write"}${"" | "After"}` | "range" | "rankedWrite" | "replicated" | "outbox" | "stream";
 /** The places for attempts, and the calls that wait for one. */
 export declare class Lane {
     #private;

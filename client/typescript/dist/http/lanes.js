@@ -1,4 +1,4 @@
-// Made by `make typescript` from 51b0a9d63e8619df
+// Made by `make typescript` from d2f142e0896f6da8
 /** Bounds the attempts in flight, and queues the rest, by the rules of client/tallyring/_http/lanes.py. */
 import { IS_REQUEST_SCOPED } from "../host/request-scope.js";
 import { nowMs } from "../host/timer.js";
@@ -9,7 +9,9 @@ const LAG_MAX_MS = 500; // with a slower event loop, more attempts would only wa
 const LASTING_MS = 1_000; // for how long the oldest calls must keep giving up before the newest go first
 export const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a longer delay
 /** The agent delays these on purpose, so they need many places from the start. */
-const DELAYED_KINDS = ["readAfter", "ranksAfter", "lookupAfter", "writeAfter", "rankedWrite", "replicated"];
+const DELAYED_KINDS = [
+    "readAfter", "ranksAfter", "lookupAfter", "writeAfter", "range", "rankedWrite", "replicated",
+];
 /** Waiters, sorted by time. `Array.shift` would move all of a long queue for each call. */
 class Queue {
     #items = [];

@@ -1,9 +1,9 @@
-// Made by `make typescript` from 60c78ecc62d55bc5
+// Made by `make typescript` from 0320faad25c84aec
 /** Decides where each attempt of a call goes, and when. */
 import { Refused, type TallyringError } from "../errors.js";
 export declare const ELSEWHERE_MS = 50;
 /** Reads that may wait for the agent's Redis. Their failure says little about the region's other reads. */
-export type RedisRead = "ranks" | "lookup";
+export type RedisRead = "ranks" | "lookup" | "range";
 export declare class Region {
     readonly url: string;
     readonly takesWrites: boolean;
@@ -72,6 +72,8 @@ export declare class Call {
     continueAfter(batch: Call): void;
     /** Whether all failed attempts certainly stored nothing. */
     get isDefinite(): boolean;
+    /** Whether the agent may have to compute a range first. */
+    get readsRange(): boolean;
     /**
      * Exclude the last attempt's region, which lacks a board. False if it was the last one. The call no longer
      * pauses for the others: the name is as likely to be misspelled.
@@ -91,6 +93,8 @@ export declare class Call {
     takeProbes(): Region[];
     /** Record an error without judging any region. Returns the error to throw for the call. */
     note(error: TallyringError): TallyringError;
+    /** As `note`, for an attempt that had too little time. `rebuilding` says more than that. */
+    noteDeadline(error: TallyringError): TallyringError;
     /** Whether a region has had enough of this call's time to be blamed for its timeout. */
     isFairTry(ownMs: number): boolean;
     /** Record why an attempt failed. Throws if a retry would not help, or could count twice. */

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 60c78ecc62d55bc5
+// Made by `make typescript` from 0320faad25c84aec
 /** Decides where each attempt of a call goes, and when. */
 import { BadCertificate, Refused, Unreachable, isRegional, passes } from "../errors.js";
 import { nowMs, sleep } from "../host/timer.js";
@@ -6,6 +6,7 @@ const BACKOFF_MIN_MS = 100;
 const BACKOFF_MAX_MS = 5_000;
 const PROBE_MS = 1_000;
 const IN_PROGRESS_MS = 900_000; // the longest extension of a call whose work continues in the agent
+const RANGE_MS = 4_000; // an agent lets the read of a range wait 3 s
 const RESERVE_MAX_MS = 5_000; // see `Call.reserveMs`
 const RETURN_MS = 4_000; // before a stream checks nearer regions, so that its first page does not wait
 const FAILED_MOVE_MS = 30_000; // for this long, a stream does not move to a region that rejected it
@@ -153,6 +154,10 @@ export class Call {
     get isDefinite() {
         return this.#isDefinite;
     }
+    /** Whether the agent may have to compute a range first. */
+    get readsRange() {
+        return this.redisRead === "range";
+    }
     /**
      * Exclude the last attempt's region, which lacks a board. False if it was the last one. The call no longer
      * pauses for the others: the name is as likely to be misspelled.
@@ -235,9 +240,13 @@ export class Call {
         this.#error = error;
         return error;
     }
+    /** As `note`, for an attempt that had too little time. `rebuilding` says more than that. */
+    noteDeadline(error) {
+        return this.#error instanceof Refused && this.#error.code === "rebuilding" ? this.#error : this.note(error);
+    }
     /** Whether a region has had enough of this call's time to be blamed for its timeout. */
     isFairTry(ownMs) {
-        return ownMs >= this.#timeoutMs / 2;
+        return ownMs >= Math.max(this.#timeoutMs / 2, this.readsRange ? RANGE_MS : 0);
     }
     /** Record why an attempt failed. Throws if a retry would not help, or could count twice. */
     failed(region, error, timedOut = false) {
@@ -262,6 +271,12 @@ export class Call {
         }
         else if (error.code === "rate_limited" && !this.retryRateLimited) {
             throw error;
+        }
+        else if (error.code === "rebuilding" && this.readsRange) {
+            // Another region would have to start the computation again.
+            for (const its of this.regions)
+                this.#refusedUntil.set(its, now + error.retryAfterMs + ELSEWHERE_MS);
+            this.#refusedUntil.set(region, now + error.retryAfterMs);
         }
         else {
             if (error.problem.in_progress) {
@@ -292,7 +307,8 @@ export class Call {
         region.needsProbe = false;
         if (!this.ranks)
             return;
-        for (const its of this.#worse)
+        const lagging = this.readsRange ? [] : this.#worse; // a range lags by design
+        for (const its of lagging)
             its.ranksAt = nowMs() + BACKOFF_MAX_MS;
         this.#worse = [];
         region.ranksAt = -Infinity;

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 40603ce5bddccfc0
+// Made by `make typescript` from 32e8aa08f0a90876
 import type { Id } from "../ids.js";
 import type { After, Reading, Written } from "../types.js";
 import { ActiveCalls } from "./active-calls.js";

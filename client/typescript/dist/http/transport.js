@@ -1,8 +1,9 @@
-// Made by `make typescript` from 40603ce5bddccfc0
+// Made by `make typescript` from 32e8aa08f0a90876
 /** Requests and live streams, with retries and failover between regions. */
 import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal } from "../errors.js";
 import { Abort } from "../host/abort.js";
 import { Timer, nowMs } from "../host/timer.js";
+import { isRange } from "../ranges.js";
 import { ActiveCalls } from "./active-calls.js";
 import { addressOf, withCredentials } from "./credentials.js";
 import { errorOf, events, isSuccess, send, unreachable } from "./exchange.js";
@@ -87,12 +88,12 @@ export class Transport {
         const target = where + search(query);
         const onRepeat = (cause) => call.note(unreachable(call.region.url, cause));
         const message = { method: method.toUpperCase(), headers, body, repeatable: call.repeatable, onRepeat };
+        call.redisRead = redisReadOf(method, where, query, options.body);
         const request = {
-            kind: options.kind ?? kindOf(method, where, query),
+            kind: options.kind ?? kindOf(method, where, query, call.redisRead),
             where,
             send: ({ url }, abort) => send(this.#http, url + target, message, abort),
         };
-        call.redisRead = redisReadOf(method, where);
         for (;;) {
             const lane = await this.#takePlace(call, request.kind);
             const { region } = call;
@@ -187,7 +188,7 @@ export class Transport {
             if (!timer.isAborted)
                 region.noAlternative(false);
             else if (timer.isOverdue || call.isFairTry(timer.ownMs))
-                region.noAlternative(true);
+                region.noAlternative(!call.readsRange);
             return undefined;
         }
         finally {
@@ -247,8 +248,9 @@ export class Transport {
             const silence = new Abort();
             const leftMs = lateAt - nowMs();
             const after = leftMs > 0 ? position : undefined;
+            call.redisRead = redisReadOf("GET", pagePath, query);
             const pageRequest = {
-                kind: kindOf("GET", pagePath, { after }),
+                kind: kindOf("GET", pagePath, { after }, call.redisRead),
                 where: pagePath,
                 send: ({ url }, abort) => this.#get(url + pagePath + search({ ...query, after }), pageHeaders, abort),
             };
@@ -346,7 +348,7 @@ async function attempt(call, lane, request, waitsForWrite) {
         else if (call.isFairTry(timer.ownMs))
             call.failed(region, error);
         else
-            throw call.note(error);
+            throw call.noteDeadline(error);
         return undefined;
     }
     finally {
@@ -357,7 +359,7 @@ async function attempt(call, lane, request, waitsForWrite) {
 function divertIfStalled(call, lane, ownMs) {
     lane.noteSilence(ownMs);
     const isStalled = lane.hasWaiters && Math.min(ownMs, lane.silentMs) >= STALLED_MS;
-    if (isStalled && call.othersAvailable()) {
+    if (isStalled && !call.readsRange && call.othersAvailable()) {
         call.region.needsProbe = true;
         lane.dismiss();
     }
@@ -378,7 +380,9 @@ async function exchange(lane, region, request, abort) {
         return { status, isStale: outcome.isStale, error: refusal(reads[0]) };
     return outcome;
 }
-function kindOf(method, where, query) {
+function kindOf(method, where, query, redisRead) {
+    if (redisRead === "range")
+        return "range";
     if (query.ack === "replicated")
         return "replicated";
     if (query.rank !== undefined)
@@ -386,11 +390,14 @@ function kindOf(method, where, query) {
     const suffix = query.after === undefined ? "" : "After";
     if (isWrite(method, where))
         return `write${suffix}`;
-    return `${redisReadOf(method, where) ?? "read"}${suffix}`;
+    return `${redisRead ?? "read"}${suffix}`;
 }
-function redisReadOf(method, where) {
+function redisReadOf(method, where, query, body) {
     if (isWrite(method, where))
         return undefined;
+    const reads = where === READS_PATH && Array.isArray(body?.reads) ? body.reads : [];
+    if ([query, ...reads].some((read) => isRange(read?.window)))
+        return "range";
     if (REDIS_PATHS.test(where))
         return "ranks";
     return LOOKUP_PATHS.test(where) ? "lookup" : undefined;

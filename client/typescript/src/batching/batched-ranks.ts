@@ -2,6 +2,7 @@
 import { refusal } from "../errors.js";
 import type { Call } from "../http/regions.js";
 import { type Query, READS_PATH, type Transport } from "../http/transport.js";
+import { isRange } from "../ranges.js";
 import { Batcher, type PartOutcome } from "./batcher.js";
 
 const HOLD_MS = 10;
@@ -14,6 +15,7 @@ type RankRead = { board: string; member: string; where: string; query: Query };
 export function isMergeable({ board, query }: RankRead): boolean {
   const { window, group, neighbors = 0, previous, exact, profiles, compare, details = true } = query;
   if (compare !== undefined || details !== true || typeof board !== "string") return false;
+  if (isRange(window)) return false; // its computation would delay the others
   if (typeof neighbors !== "number" || !Number.isInteger(neighbors)) return false;
   if (neighbors < 0 || neighbors > NEIGHBORS_MAX) return false;
   return (

@@ -11,16 +11,19 @@ export const TIMER_MAX_MS = 2 ** 31 - 1; // `setTimeout` fires at once for a lon
 
 /**
  * Requests that share a lane. `ranks` need the agent's Redis, a `read` never does, and a `lookup` does
- * in some windows. A stream holds its place only while it opens.
+ * in some windows. A `range` may wait for its computation. A stream holds its place only while it opens.
  */
 export type Kind =
   | `${"read" | "ranks" | "lookup" | "write"}${"" | "After"}`
+  | "range"
   | "rankedWrite"
   | "replicated"
   | "outbox"
   | "stream";
 /** The agent delays these on purpose, so they need many places from the start. */
-const DELAYED_KINDS: Kind[] = ["readAfter", "ranksAfter", "lookupAfter", "writeAfter", "rankedWrite", "replicated"];
+const DELAYED_KINDS: Kind[] = [
+  "readAfter", "ranksAfter", "lookupAfter", "writeAfter", "range", "rankedWrite", "replicated",
+];
 
 /** `end` resolves the wait. It is removed when the call gives up, which frees its memory. */
 type Waiter = { givesUpAt: number; end: ((isAdmitted: boolean) => void) | undefined };

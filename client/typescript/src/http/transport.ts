@@ -3,6 +3,7 @@ import { Overloaded, Refused, TallyringError, Unreachable, late, passes, refusal
 import { Abort } from "../host/abort.js";
 import { Timer, nowMs } from "../host/timer.js";
 import type { Id } from "../ids.js";
+import { isRange } from "../ranges.js";
 import type { After, Reading, Schemas, Written } from "../types.js";
 import { ActiveCalls } from "./active-calls.js";
 import { addressOf, withCredentials } from "./credentials.js";
@@ -127,12 +128,12 @@ export class Transport {
     const target = where + search(query);
     const onRepeat = (cause: Error) => call.note(unreachable(call.region.url, cause));
     const message = { method: method.toUpperCase(), headers, body, repeatable: call.repeatable, onRepeat };
+    call.redisRead = redisReadOf(method, where, query, options.body);
     const request: Outgoing = {
-      kind: options.kind ?? kindOf(method, where, query),
+      kind: options.kind ?? kindOf(method, where, query, call.redisRead),
       where,
       send: ({ url }, abort) => send(this.#http, url + target, message, abort),
     };
-    call.redisRead = redisReadOf(method, where);
     for (;;) {
       const lane = await this.#takePlace(call, request.kind);
       const { region } = call;
@@ -220,7 +221,7 @@ export class Transport {
       return await exchange(lane, region, request, timer);
     } catch {
       if (!timer.isAborted) region.noAlternative(false);
-      else if (timer.isOverdue || call.isFairTry(timer.ownMs)) region.noAlternative(true);
+      else if (timer.isOverdue || call.isFairTry(timer.ownMs)) region.noAlternative(!call.readsRange);
       return undefined;
     } finally {
       timer.stop();
@@ -277,8 +278,9 @@ export class Transport {
       const silence = new Abort();
       const leftMs = lateAt - nowMs();
       const after = leftMs > 0 ? position : undefined;
+      call.redisRead = redisReadOf("GET", pagePath, query);
       const pageRequest: Outgoing = {
-        kind: kindOf("GET", pagePath, { after }),
+        kind: kindOf("GET", pagePath, { after }, call.redisRead),
         where: pagePath,
         send: ({ url }, abort) => this.#get(url + pagePath + search({ ...query, after }), pageHeaders, abort),
       };
@@ -366,7 +368,7 @@ async function attempt(
     else if (timer.isOverdue && answerMs <= shareMs) call.failed(region, error, true);
     else if (waitsForWrite) call.failed(region, late()); // the region may be healthy
     else if (call.isFairTry(timer.ownMs)) call.failed(region, error);
-    else throw call.note(error);
+    else throw call.noteDeadline(error);
     return undefined;
   } finally {
     timer.stop();
@@ -377,7 +379,7 @@ async function attempt(
 function divertIfStalled(call: Call, lane: Lane, ownMs: number): void {
   lane.noteSilence(ownMs);
   const isStalled = lane.hasWaiters && Math.min(ownMs, lane.silentMs) >= STALLED_MS;
-  if (isStalled && call.othersAvailable()) {
+  if (isStalled && !call.readsRange && call.othersAvailable()) {
     call.region.needsProbe = true;
     lane.dismiss();
   }
@@ -403,16 +405,19 @@ async function exchange(
   return outcome;
 }
 
-function kindOf(method: string, where: string, query: Query): Kind {
+function kindOf(method: string, where: string, query: Query, redisRead: RedisRead | undefined): Kind {
+  if (redisRead === "range") return "range";
   if (query.ack === "replicated") return "replicated";
   if (query.rank !== undefined) return "rankedWrite";
   const suffix = query.after === undefined ? "" : "After";
   if (isWrite(method, where)) return `write${suffix}`;
-  return `${redisReadOf(method, where) ?? "read"}${suffix}`;
+  return `${redisRead ?? "read"}${suffix}`;
 }
 
-function redisReadOf(method: string, where: string): RedisRead | undefined {
+function redisReadOf(method: string, where: string, query: Query, body?: any): RedisRead | undefined {
   if (isWrite(method, where)) return undefined;
+  const reads: Query[] = where === READS_PATH && Array.isArray(body?.reads) ? body.reads : [];
+  if ([query, ...reads].some((read) => isRange(read?.window))) return "range";
   if (REDIS_PATHS.test(where)) return "ranks";
   return LOOKUP_PATHS.test(where) ? "lookup" : undefined;
 }

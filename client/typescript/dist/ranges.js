@@ -1,0 +1,7 @@
+// Made by `make typescript` from a9251467a02c5aa5
+/** Recognizes a range of windows, such as `day:2026-12-01..2026-12-15`. */
+const RANGE = /^(hour|day|week|month|year):.*\.\./; // a season's name may contain ".." too
+/** Whether a `window` argument names a range, which the agent computes on its first read. */
+export function isRange(window) {
+    return typeof window === "string" && RANGE.test(window);
+}
