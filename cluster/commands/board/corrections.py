@@ -87,5 +87,4 @@ def _summary(answer: dict[str, Any]) -> str:
         scores = (answer["previous"][window], score)
         texts = ("no score" if each is None else to_text(each) for each in scores)
         lines.append(f"  {window}: {' -> '.join(texts)}")
-    lines += [f"  {window}: unchanged (sliding window)" for window in answer["skipped"]]
     return "\n".join(lines)
