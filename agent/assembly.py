@@ -185,7 +185,7 @@ def assemble(
     gossip = Gossip(peers, client, limits, SystemRandom(), ranges.own_record)
     shards = Shards(config, secrets.current, local_shards)
     stack.push_async_callback(shards.close)
-    standings = Standings(async_store, shards, board_now_ms)
+    standings = Standings(async_store, shards)
     own_shard = OwnShard(async_store, projector)
     ranks = region_ranks(shards, config, rank_store, own_shard, projector, standings.of)
     calls, lists, changes = FinalCalls(peers, client), store.lists, FinalChanges()

@@ -27,6 +27,7 @@ from agent.api.live_channels import Channel, problem_event
 from agent.entry import rfc3339
 from agent.errors import Refused, Unauthorized
 from agent.limits import LIVE_URL_S
+from agent.region.range_reads import prepare_range
 from agent.scheduling.background_loop import is_set_within
 from agent.service.answers import PageAnswer
 from agent.service.dispatch import RankRead, dispatch
@@ -135,6 +136,7 @@ async def show_live(call: RankCall) -> Stream:
     window, limit, group = query["window"], query["limit"], query["group"]
 
     async def read_top() -> tuple[str, bytes]:
+        await prepare_range(services, name, window)
         now = services.window(name, window)
         page = await page_answer(
             services, now, limit, group, query["compare"], profiles=query["profiles"]

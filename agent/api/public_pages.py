@@ -9,6 +9,7 @@ from aiohttp import hdrs
 from agent.api.http.headers import EXPOSED_HEADERS
 from agent.api.http.route import Route
 from agent.api.page_cache import PAGE_ENTRIES_MAX
+from agent.boards.windows.ranges import is_range
 from agent.service.services import RankServices
 from agent.service.tokens import NO_TOKEN, Token
 
@@ -26,6 +27,7 @@ def is_public(services: RankServices, route: Route, parts: Mapping[str, str], te
     return (
         isinstance(limit, int)
         and limit <= PAGE_ENTRIES_MAX
+        and not is_range(str(query["window"]))  # anyone could make the agent compute thousands
         and all(value == defaults[name] for name, value in query.items() if name not in _FREE)
     )
 

@@ -15,6 +15,13 @@ from agent.service.write_ranks import WRITE_NEIGHBORS_MAX
 WINDOW = Query(
     "window",
     "string",
+    "Window ID, a window name for its current period, `previous:NAME` for the latest one that has"
+    " ended, or a range such as `day:2026-12-01..2026-12-15`. Defaults to the board's first"
+    " window.",
+)
+STORED_WINDOW = Query(
+    "window",
+    "string",
     "Window ID, a window name for its current period, or `previous:NAME` for the latest one that"
     " has ended. Defaults to the board's first window.",
 )

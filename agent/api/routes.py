@@ -77,6 +77,7 @@ from agent.api.queries import (
     SCORE,
     SHARD,
     STORED_GENERATION,
+    STORED_WINDOW,
     TARGET,
     TIER_CODES,
     TOKEN,
@@ -270,7 +271,7 @@ _RANKS = (
         "GET",
         "/v1/boards/{board}/groups/{grouping}",
         groups.list_groups,
-        query=(WINDOW, LIMIT, NAME_CURSOR, AFTER, MAX_LAG),
+        query=(STORED_WINDOW, LIMIT, NAME_CURSOR, AFTER, MAX_LAG),
         codes=RANK_CODES,
     ),
     Route(
@@ -452,7 +453,7 @@ _BOARDS = (
         "GET",
         "/v1/boards/{board}/overruled/{agent}/entries",
         overruled.list_overruled,
-        query=(WINDOW, LOST_GENERATION, NAME_CURSOR, AFTER, LIMIT, SHARD),
+        query=(STORED_WINDOW, LOST_GENERATION, NAME_CURSOR, AFTER, LIMIT, SHARD),
         codes=(
             "unknown_board",
             "unknown_generation",
@@ -675,7 +676,7 @@ _CORRECTIONS = (
         "GET",
         "/v1/boards/{board}/cells",
         rewind.list_cells,
-        query=(WINDOW, NAME_CURSOR, SHARD),
+        query=(STORED_WINDOW, NAME_CURSOR, SHARD),
         codes=("unknown_board", "unknown_window"),
     ),
     Route(
@@ -684,7 +685,7 @@ _CORRECTIONS = (
         rewind.rewind_scores,
         body="batch",
         body_bytes_max=BATCH_BYTES_MAX,
-        query=(WINDOW, SHARD, DRY_RUN),
+        query=(STORED_WINDOW, SHARD, DRY_RUN),
         codes=(
             "unknown_board",
             "unknown_window",
@@ -767,7 +768,7 @@ _MODERATION = (
         "GET",
         "/v1/boards/{board}/jumps",
         jumps.list_jumps,
-        query=(WINDOW, *JUMP_RULE, OFFSET, LIMIT, AFTER, MAX_LAG, PROFILES),
+        query=(STORED_WINDOW, *JUMP_RULE, OFFSET, LIMIT, AFTER, MAX_LAG, PROFILES),
         codes=(*RANK_CODES, "final_deleted"),
     ),
     Route(

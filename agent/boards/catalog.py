@@ -9,7 +9,7 @@ with a reset belongs to the new generation, so it wins over every change of the 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -19,13 +19,14 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from agent.boards import definition as definitions
-from agent.boards.bans import board_scope, window_scope
+from agent.boards.bans import Bans, board_scope, window_scope
 from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, overruled_of
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, fits_counters
 from agent.boards.rules.base import ScoringRule
 from agent.boards.rules.counting import CountedBoard
-from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of
+from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of, range_encoding
 from agent.boards.windows.past import past_ranges
+from agent.boards.windows.ranges import buckets_between, is_range, parse_range, range_id
 from agent.boards.windows.routing import CountedSeries
 from agent.boards.windows.series import PREVIOUS, Window
 from agent.boards.windows.spec import buckets_of, name_of_id, series_of
@@ -58,7 +59,7 @@ class SlidingWindow(NamedTuple):
 
 
 class BoardWindow(NamedTuple):
-    """A window of a board in use.
+    """A window of a board in use, or a range of its windows.
 
     expires_ms: when it is kept no longer; None: never.
     day: if set, this is the copy of the window from that day's start; see yesterday.py.
@@ -70,6 +71,7 @@ class BoardWindow(NamedTuple):
     encoding: ScoreEncoding
     expires_ms: int | None
     day: Window | None = None
+    is_range: bool = False
 
     @property
     def redis_id(self) -> str:
@@ -78,19 +80,32 @@ class BoardWindow(NamedTuple):
 
     @property
     def definition(self) -> Definition:
-        """The board's definition."""
-        assert self.board.definition is not None, "a board in use has one"
-        return self.board.definition
+        """The board's definition. A range has no groups, since they may differ by bucket."""
+        definition = self.board.definition
+        assert definition is not None, "a board in use has one"
+        if self.is_range and definition.groups:
+            return msgspec.structs.replace(definition, groups=None)
+        return definition
+
+    @property
+    def is_combined(self) -> bool:
+        """Whether it is a range or a sliding window: a combination of windows of its series."""
+        return self.window.name != self.counted.series.name
 
     @property
     def slides(self) -> bool:
         """Whether it is made of the newest windows of its series."""
-        return self.window.name != self.counted.series.name
+        return self.is_combined and not self.is_range
+
+    @property
+    def predates_series(self) -> bool:
+        """Whether it began before its series was added to the board, and so lacks entries."""
+        return self.window.start_ms < self.counted.opens_ms and not self.slides
 
     @property
     def ends(self) -> bool:
         """Whether it closes at some time, and is deleted later."""
-        return not self.slides and not self.counted.series.endless
+        return not self.is_combined and not self.counted.series.endless
 
     @property
     def closes_ms(self) -> int:
@@ -111,20 +126,36 @@ class BoardWindow(NamedTuple):
     @property
     def scope(self) -> str:
         """Its scope for bans."""
-        return window_scope(self.board.scope, self.board.generation, self.window.id)
+        return self.scope_of(self.window)
+
+    def scope_of(self, window: Window) -> str:
+        """The scope of another window of its board, such as one of its buckets."""
+        return window_scope(self.board.scope, self.board.generation, window.id)
 
     @property
     def space(self) -> bytes:
         """The space of its cells."""
         return self.counted.space_of(self.window)
 
-    def spaces(self, now_ms: int) -> list[bytes]:
-        """The spaces of its cells at a time, oldest first: a sliding window has several."""
-        for sliding in self.board.slidings:
-            if sliding.name == self.window.name:
-                buckets = self.counted.series.recent(now_ms, sliding.buckets)
-                return [self.counted.space_of(bucket) for bucket in buckets]
-        return [self.space]
+    @property
+    def buckets(self) -> Sequence[Window]:
+        """The windows that have its cells, oldest first."""
+        if not self.is_combined:
+            return (self.window,)
+        return buckets_between(self.counted.series, self.window.start_ms, self.window.end_ms)
+
+    def buckets_of(self, member: bytes, bans: Bans) -> Sequence[Window]:
+        """The buckets that count for a member: a combination omits those that disqualify it."""
+        if not self.is_combined:
+            return self.buckets
+        return [
+            it for it in self.buckets if not bans.disqualified_among(self.scope_of(it), [member])
+        ]
+
+    @property
+    def spaces(self) -> list[bytes]:
+        """The spaces of its buckets."""
+        return [*map(self.counted.space_of, self.buckets)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,9 +217,22 @@ class Board(CountedBoard):
             if slot[0] == Kind.DEFINITION
         }
 
+    @property
+    def has_groups(self) -> bool:
+        """Whether it has groupings."""
+        return self.definition is not None and bool(self.definition.groups)
+
+    @property
+    def rejects_ranges(self) -> str:
+        """Why its windows cannot be combined; empty if they can."""
+        assert self.definition is not None
+        if self.scoring.sketched:
+            return f"its rule is {self.scoring.name!r}"
+        return "it adds up columns" if self.definition.entry_format.guard_bits else ""
+
     def computes(self, window: str) -> bool:
         """Whether the ranks of a window, by its id, are computed on a timer."""
-        if self.definition is not None and self.definition.rule_type.sketched:
+        if is_range(window) or (self.definition is not None and self.definition.rule_type.sketched):
             return True
         return bool(self.slidings) and any(sliding.name == window for sliding in self.slidings)
 
@@ -197,10 +241,34 @@ class Board(CountedBoard):
         assert self.definition is not None
         return [spec.name for spec in self.definition.windows]
 
-    def resolve(self, text: str | None, now_ms: int) -> Window:
+    def window_or_range(self, text: str | None, now_ms: int) -> BoardWindow:
+        """The window or range that a read names. Raises as `resolve` and `parse_range`."""
+        if text is None or not is_range(text):
+            return self.place(self.resolve(text, now_ms))
+        assert self.definition is not None
+        kind = text.partition(":")[0]
+        counted = next((each for each in self.counted if each.series.name == kind), None)
+        if counted is None or self.rejects_ranges:
+            reason = self.rejects_ranges or f"it has no window {kind!r}"
+            raise NotFound(
+                "unknown_window",
+                f"window: board {self.name!r} has no ranges of {kind}s, because {reason}",
+                hint=f"its windows: {', '.join(self.window_names())}",
+            )
+        series = counted.series
+        earlier, current = series.recent(now_ms, 2)
+        window = parse_range(series, text, range_id(earlier, current))
+        count = len(buckets_between(series, window.start_ms, window.end_ms))
+        encoding = range_encoding(self.definition, window, count)
+        return BoardWindow(self, counted, window, encoding, None, is_range=True)
+
+    def resolve(self, text: str | None, now_ms: int, *, or_bucket: bool = False) -> Window:
         """The window that a request names.
 
         By id, by name (the current one), by `previous:` and a name, or by default the first one.
+
+        Args:
+            or_bucket: also find the days or hours that the board has only for a sliding window.
 
         Raises:
             NotFound: (`unknown_window`) the board has none of this name, or none that is open.
@@ -211,7 +279,7 @@ class Board(CountedBoard):
             if sliding.name == name:
                 return sliding.window(now_ms)
         for counted in self.counted:
-            if not counted.shown:
+            if not (counted.shown or or_bucket):
                 continue
             series = counted.series
             if (window := series.named(name, now_ms)) is not None:
@@ -224,7 +292,9 @@ class Board(CountedBoard):
                 )
         hint = f"its windows: {', '.join(names)}"
         ended = [PREVIOUS + c.series.name for c in self.counted if c.shown and c.series.repeats]
-        if ended and name.lower().startswith(("yesterday", "last", "prev")):
+        if is_range(name):
+            hint = f"a range can only be read; name one of its windows instead; {hint}"
+        elif ended and name.lower().startswith(("yesterday", "last", "prev")):
             hint = f"for the latest window that has ended, use {' or '.join(ended)}; {hint}"
         elif name.startswith(PREVIOUS):
             hint = f"`previous:` needs the name of a window that repeats; {hint}"
@@ -241,7 +311,7 @@ class Board(CountedBoard):
                 span_ms = (sliding.buckets + 1) * sliding.counted.series.span_ms
                 encoding = encoding_of(definition, window, span_ms)
                 return BoardWindow(self, sliding.counted, window, encoding, None)
-        counted = next(c for c in self.counted if c.series.name == window.name and c.shown)
+        counted = next(c for c in self.counted if c.series.name == window.name)
         return _board_window(self, counted, window)
 
 

@@ -158,6 +158,21 @@ def encoding_of(definition: Definition, window: Window, span_ms: int) -> ScoreEn
     )
 
 
+def range_encoding(definition: Definition, window: Window, buckets: int) -> ScoreEncoding:
+    """The encoding of a range, which leaves room for the sum of its buckets' scores.
+
+    Its tick may be longer than a minute. Reads then order more ties by their exact times.
+    """
+    shortest = encoding_of(definition, window, 0)
+    if not shortest.b:
+        return shortest
+    headroom = (buckets - 1).bit_length() if definition.rule_type.additive else 0
+    headroom = min(headroom, shortest.b - 1)
+    least_tick_ms = ((window.end_ms - window.start_ms) >> (shortest.b - headroom)) + 1
+    tick_ms = next((each for each in TICKS_MS if each >= least_tick_ms), least_tick_ms)
+    return replace(shortest, tick_ms=tick_ms, headroom=headroom)
+
+
 def check_budget(definition: Definition) -> None:
     """Check that each window of a board has an encoding.
 

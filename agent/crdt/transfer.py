@@ -10,8 +10,8 @@
     guest     m         TARGET    (1, 0, b""); the hash is that of the user
 
 Every region computes the same slots, and cells merge by maximum, so nothing moves twice. A credit
-follows from its debit alone. ADJUSTED marks amounts from corrections and imports, which sliding
-windows ignore. Hashes of names are keyed by the window, and `explain` omits them.
+follows from its debit alone. ADJUSTED marks amounts from corrections and imports. Hashes of names
+are keyed by the window, and `explain` omits them.
 
 On `sum` boards, an imported total includes the history of both members (boards/rules/history.py).
 The transfers of history therefore have the body HISTORY, and so does the pair INCLUDED_SLOTS, which

@@ -13,10 +13,11 @@ import structlog
 from redis.exceptions import OutOfMemoryError
 
 from agent.boards.catalog import BoardWindow
+from agent.projection.combined import CombinedScan
 from agent.projection.computed_windows import ComputedWindows, read_trend
 from agent.projection.expected import Members, count_scanned, read_members
 from agent.projection.parts import Parts
-from agent.projection.sliding import SlidingScan
+from agent.projection.ranges import NO_MEMORY, KeptRanges
 from agent.projection.window import Filling, Included, MaterialisedWindow
 from agent.projection.windows import MaterialisedWindows
 from agent.ranks.scripts import Change
@@ -26,6 +27,7 @@ logger = structlog.get_logger()
 
 SCAN_CELLS_MAX = 1_000  # per chunk; a chunk is read while the previous one is written
 SCAN_CHUNKS, SCAN_S = 20, 0.2  # limits of a slice, during which served windows get no changes
+COMBINED_COST = 1_500  # per chunk of a range or a sliding window; see `CombinedScan`
 SWEPT_KEYS_MAX = 100  # checked without yielding to requests
 COUNT_WINDOWS_MAX = 1_000  # windows whose members are counted per slice, within COUNT_S
 COUNT_S = 0.05
@@ -45,12 +47,14 @@ class Backfill:
         parts: Parts,
         windows: MaterialisedWindows,
         computed_windows: ComputedWindows,
+        ranges: KeptRanges,
         included: Callable[[], Included],
     ) -> None:
         self._parts = parts
         self._writer = parts.writer
         self._counts = parts.counts
         self._computed_windows = computed_windows
+        self._ranges = ranges
         self._included = included
         self._sweep_cursor: int | None = 0
         self._swept = False
@@ -119,6 +123,10 @@ class Backfill:
         may be wrong.
         """
         window, change = self._window_of(filling), Change()
+        if filling.board_window.is_range:
+            self._ranges.refuse(filling.id, NO_MEMORY)
+            await self._ranges.update()
+            return
         if not filling.refreshes:
             window.unlink(window.key, change)
         if filling.served and not filling.refreshes:
@@ -145,7 +153,7 @@ class Backfill:
         """Write the next members of a window to its new key, reading ahead while writing.
 
         Everything that is read here is written before the log is read again. Otherwise it could
-        overwrite newer values. (Computed windows may lag.)
+        overwrite newer values.
         """
         if filling.since is None and filling.board_window.computed:
             window = self._window_of(filling)
@@ -153,9 +161,8 @@ class Backfill:
             filling.since = self._included()
             day = filling.board_window.day
             filling.at_ms = self._parts.clock.now_ms() if day is None else day.start_ms - 1
-            if filling.board_window.slides:
-                buckets = filling.board_window.spaces(filling.at_ms)
-                filling.scan = SlidingScan(filling.board_window, buckets)
+            if filling.board_window.is_combined:
+                filling.scan = CombinedScan(filling.board_window, COMBINED_COST)
         chunk = await self._writer.with_lease(partial(self._read, filling, filling.after))
         deadline_s = time.monotonic() + SCAN_S
         for chunks_left in range(SCAN_CHUNKS, 0, -1):
@@ -170,7 +177,7 @@ class Backfill:
 
     async def _read(self, filling: Filling, after: bytes) -> Members:
         if filling.scan is not None:
-            read = partial(filling.scan.next, cells_max=SCAN_CELLS_MAX)
+            read = partial(filling.scan.members, after=after)
         elif filling.board_window.computed:
             read = partial(read_trend, filling=filling, after=after)
         else:

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from itertools import islice
 
 from agent.boards.catalog import BoardWindow
-from agent.crdt.fingerprint import is_value
+from agent.limits import INT64_MAX
+from agent.projection.combined import combined_standings
 from agent.projection.expected import read_standings
 from agent.projection.parts import Parts
 from agent.projection.window import MaterialisedWindow
@@ -58,26 +59,15 @@ async def _check_page(parts: Parts, window: MaterialisedWindow, offset: int) -> 
         members += await parts.writer.client.command("ZRANGE", window.key, *bounds, *page)
     if not members or window.board_window.board.scoring.sketched:  # a sketch has no exact scores
         return bool(members), False
-    scores = await parts.read(
-        _exact_scores,
-        board_window=window.board_window,
-        members=members,
-        now_ms=parts.clock.now_ms(),
-    )
+    scores = await parts.read(_exact_scores, board_window=window.board_window, members=members)
     return any(abs(score) > limit for score in scores), len(members) >= MEMBERS_PER_CHECK
 
 
 def _exact_scores(
-    snapshot: SqliteSnapshot, board_window: BoardWindow, members: Sequence[bytes], now_ms: int
+    snapshot: SqliteSnapshot, board_window: BoardWindow, members: Sequence[bytes]
 ) -> list[int]:
-    if board_window.slides:
-        rule, spaces, standings = board_window.board.scoring, board_window.spaces(now_ms), []
-        for member in members:
-            buckets = [
-                [cell for cell in snapshot.slots_of(space, member) if is_value(cell[1])]
-                for space in spaces
-            ]
-            standings.append(rule.standing_of(rule.pooled(buckets)))
+    if board_window.is_combined:
+        standings = combined_standings(snapshot, board_window, members, INT64_MAX)
     else:
         standings = read_standings(snapshot, board_window, members)
     return [standing.score for standing in standings if standing is not None]

@@ -1,8 +1,8 @@
-"""Computed windows: refreshes sliding windows, and windows of `trend` boards, on a timer.
+"""Computed windows: refreshes sliding windows, ranges and windows of `trend` boards on a timer.
 
-A read never computes anything. A window is recomputed when its cells change, when it slides by a
-bucket, and periodically if its scores decay. The new set replaces the old one when it is complete;
-until then the meta hash records what the old set includes.
+A window is recomputed when its cells change, when it slides by a bucket, and periodically if its
+scores decay. The new set replaces the old one when it is complete; until then the meta hash records
+what the old set includes.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from agent.crdt.sketch import SKETCH_MEMBER
 from agent.projection.expected import Members
 from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
+from agent.projection.ranges import COMPUTING_MAX
 from agent.projection.window import Filling, MaterialisedWindow, WindowId
 from agent.projection.windows import MaterialisedWindows
 from agent.scheduling.agenda import Schedule
@@ -49,8 +50,10 @@ class ComputedWindows:
             if window is None or not window.board_window.computed:
                 del windows.outdated[outdated_id]
                 continue
+            if window.board_window.is_range and windows.computing_ranges >= COMPUTING_MAX:
+                continue
             section = self._parts.section
-            interval_s = section.sliding_s if window.board_window.slides else section.trend_s
+            interval_s = section.sliding_s if window.board_window.is_combined else section.trend_s
             if window.filling is None and now_s - window.begun_s >= interval_s:
                 del windows.outdated[outdated_id]
                 windows.rebuild_queue.begin(window, served=True)

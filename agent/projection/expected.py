@@ -18,7 +18,13 @@ from agent.boards.erasures import ban_scope
 from agent.boards.rules.base import Standing
 from agent.boards.rules.best_latest import Register
 from agent.boards.score_encoding import ScoreEncoding
-from agent.crdt.adjustment import ADJUSTMENT_KINDS, OVERLAY_SLOT, adjustment_in
+from agent.crdt.adjustment import (
+    ADJUSTMENT_KINDS,
+    ADJUSTMENT_SLOT,
+    MERGE_KEY,
+    OVERLAY_SLOT,
+    adjustment_in,
+)
 from agent.crdt.cell import MemberKey, Row, Value
 from agent.crdt.fingerprint import is_value
 from agent.crdt.group import DIVISIONS_MEMBER, GROUP_KINDS
@@ -44,6 +50,7 @@ from agent.store.snapshot import SqliteSnapshot
 
 COUNTED_CELLS = 5_000  # cells per read when counting members
 TOTAL_MEMBERS_MAX = 10_000_000  # counting a window's members stops here
+_ADJUSTED = frozenset({ADJUSTMENT_SLOT, OVERLAY_SLOT})
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +60,7 @@ class Changes:
     members: the changed members, once per window.
     own: the changed system cells: definitions, bans, marks, erasures and profiles.
     spaces: the other spaces that changed.
+    corrected: the spaces and members that have a new correction.
     to: the LSN up to which all changes are included.
     head: there are no changes above `to`; only then may the watermark claim `vv`.
     """
@@ -64,6 +72,7 @@ class Changes:
     head: bool
     vv: Mapping[int, int]
     clamped: int
+    corrected: Sequence[MemberKey] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,9 +168,11 @@ def changes_in(
             counters_by_space[space].update(counters)
             by_space.setdefault(space, [])
     members: list[Projected] = []
+    corrected: list[MemberKey] = []
     clamped = 0
     for space, rows in by_space.items():
         board_window = catalog.window_of(space)
+        corrected += [row[:2] for row in rows if row[2] in _ADJUSTED and _is_correction(row)]
         if (
             board_window is None
             or not board_window.counted.shown
@@ -196,9 +207,13 @@ def changes_in(
             add_changed_groups(rows, members, start)
     newest = {row[:3]: row for row in system_rows}
     system_rows = [row for row in system_rows if newest[row[:3]] is row]
-    return Changes(
-        members, system_rows, frozenset(by_space.keys() - FOLLOWED), to, True, vv, clamped
-    )
+    spaces = frozenset(by_space.keys() - FOLLOWED)
+    return Changes(members, system_rows, spaces, to, True, vv, clamped, corrected)
+
+
+def _is_correction(row: Row) -> bool:
+    """Whether an adjustment sets or removes a score. A merge's removal comes with other changes."""
+    return bool(row.major) and not row.body.startswith(MERGE_KEY)
 
 
 def _project_counters(
@@ -420,7 +435,7 @@ def count_ranked(snapshot: SqliteSnapshot, board_window: BoardWindow) -> int:
     """How many members a window's sorted set should have."""
     space, state = board_window.space, snapshot.state
     rule = board_window.board.scoring
-    has_unlikes = rule.keeps_actors and board_window.counted.is_pooled  # cells that rank no member
+    has_unlikes = rule.keeps_actors and board_window.ends  # cells that rank no member
     if rule.selective or has_unlikes or _current_board(snapshot, board_window).has_removals:
         return _count_scored(snapshot, board_window)
     if board_window.definition.results:

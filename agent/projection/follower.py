@@ -21,6 +21,7 @@ from agent.projection.missing_keys import MissingKeys
 from agent.projection.parts import Parts
 from agent.projection.policy import policy_of
 from agent.projection.policy_changes import PolicyChanges
+from agent.projection.ranges import KeptRanges
 from agent.projection.window import Included, WindowId
 from agent.projection.windows import MaterialisedWindows
 from agent.ranks.keys import Claim, Fields, Watermark, least_as_of, least_vv
@@ -51,7 +52,10 @@ class Follower:
         self.windows = windows
         self.profiles = self._policy_changes.profiles
         self.yesterday = self._policy_changes.yesterday
-        self.backfill = Backfill(parts, windows, self._computed_windows, self._included_in_store)
+        self.ranges = KeptRanges(parts, windows)
+        self.backfill = Backfill(
+            parts, windows, self._computed_windows, self.ranges, self._included_in_store
+        )
         # Complete windows include this version vector, and this agent's log up to `_head_lsn`.
         # Windows that were taken over include the watermark's vector, and the log above
         # `_adopted_lsn`.
@@ -173,6 +177,7 @@ class Follower:
             if done:
                 break
         await self.yesterday.update()
+        await self.ranges.update()
         self._computed_windows.begin_due(asyncio.get_running_loop().time())
         return done
 
@@ -224,6 +229,8 @@ class Follower:
         self._counts.members += windows.put(change, changes.members[last:])
         if changes.own:
             change = await self._policy_changes.apply_bans(changes.own, before, change)
+        if changes.corrected:
+            change = await self._policy_changes.apply_corrections(changes.corrected, before, change)
         await self._write_last(change, changes, as_of)
         self._counts.clamped += changes.clamped
 

@@ -25,6 +25,7 @@ WAIT_MIN_S, WAIT_MAX_S = 1.0, 600.0
 FORGET_S = 3_600.0  # a window's backoff resets after this long without a loss
 NO_EVICTION = "noeviction"
 FILLED_MAX = 0.95  # share of the limit for backfills and profiles; served windows get the rest
+RANGES_FILLED_MAX = 0.8
 MEMBER_BYTES = 150  # overhead per member of a sorted set, excluding its name
 
 
@@ -58,6 +59,11 @@ class Memory:
     def evicts(self) -> bool:
         """Whether the server evicts keys."""
         return self.limit_bytes > 0 and self.policy not in ("", NO_EVICTION)
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether ranges must leave the remaining memory to the windows."""
+        return 0 < RANGES_FILLED_MAX * self.limit_bytes < self._used_bytes
 
     async def read_settings(self) -> None:
         """Read the server's memory settings; log a warning when eviction becomes enabled."""

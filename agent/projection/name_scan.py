@@ -8,9 +8,9 @@ from typing import NamedTuple
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.crdt.total import NEVER_MS
+from agent.projection.combined import CombinedScan
 from agent.projection.computed_windows import trend_members
 from agent.projection.expected import intact_after
-from agent.projection.sliding import SlidingScan
 from agent.store.snapshot import SqliteSnapshot
 
 STEP_CELLS = 500
@@ -44,11 +44,11 @@ def scan_by_name(
         ]
         yield from [rows] if rows else ()
         return
-    sliding = SlidingScan(board_window, board_window.spaces(now_ms), after)
+    combined_scan = CombinedScan(board_window, STEP_CELLS)
     standings: Sequence[tuple[bytes, Standing | None]]
     while True:
-        if board_window.slides:
-            standings = sliding.standings(snapshot, STEP_CELLS)
+        if board_window.is_combined:
+            standings = combined_scan.standings(snapshot, after)
         elif rule.many_cells:
             totals = snapshot.totals_after(space, after, STEP_CELLS)
             standings = [(member, rule.standing(total)) for member, total in totals]
@@ -66,7 +66,7 @@ def _scanned(board_window: BoardWindow, member: bytes, standing: Standing | None
         return Scanned(member, None)
     composite = board_window.encoding.composite(standing.score, standing.reached_ms)
     tie = board_window.encoding.exact().composite(0, standing.reached_ms)
-    if board_window.slides:  # match the time in rank reads, which have only the sort key
+    if board_window.is_combined:  # match the time in rank reads, which have only the sort key
         standing = Standing(
             standing.score, board_window.encoding.reached_ms_of(composite) or NEVER_MS
         )

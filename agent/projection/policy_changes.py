@@ -20,6 +20,7 @@ from agent.crdt.space import (
     MARKS_SPACE,
     board_prefix,
 )
+from agent.projection.combined import recombined
 from agent.projection.expected import read_projected
 from agent.projection.log_writer import LogWriter
 from agent.projection.parts import Parts
@@ -33,6 +34,7 @@ from agent.ranks.scripts import HOLDING, STEPS_MAX, Change
 from agent.store.snapshot import SqliteSnapshot
 
 RESTORED_MAX = 1_000  # unbanned members per read, which takes about 10 ms
+RECOMBINED_LOOKUPS_MAX = 2_000  # members times buckets per read of the log, about 40 ms
 FEW_WINDOWS = 32  # writing a batch of members to so many costs less than finding theirs
 
 MemberWindow: TypeAlias = tuple[bytes, MaterialisedWindow]
@@ -165,16 +167,53 @@ class PolicyChanges:
     async def apply_bans(self, rows: Iterable[Row], before: Included, change: Change) -> Change:
         """Remove newly banned members and restore unbanned ones, after members were written."""
         restored: list[tuple[BoardWindow, list[bytes]]] = []
+        in_combinations: list[MemberWindow] = []
         windows = self._windows
         for member, window in await self._affected_by_bans(rows):
             if windows.policy.hides(member, window.board_window.scope):
                 windows.remove_member(window, member, change)
+            elif window.board_window.is_combined:
+                in_combinations.append((member, window))
             elif not window.board_window.computed:
                 restored.append((window.board_window, [member]))
-            if window.board_window.computed:
+            if window.board_window.board.scoring.sketched:
                 windows.fall_behind(window, before, change)
             change = await self._flush_if_full(change)
+        change = await self._recombine(in_combinations, before, change)
         return await self._restore(restored, change)
+
+    async def apply_corrections(
+        self, corrected: Iterable[MemberKey], before: Included, change: Change
+    ) -> Change:
+        """Show corrections of buckets in ranges and sliding windows before their next refresh."""
+        pairs = {
+            (member, window)
+            for space, member in corrected
+            for window in self._windows.using(space)
+            if window.board_window.is_combined
+        }
+        return await self._recombine(pairs, before, change)
+
+    async def _recombine(
+        self, pairs: Iterable[MemberWindow], before: Included, change: Change
+    ) -> Change:
+        """Rewrite members of ranges and sliding windows or, if that is too slow, refresh those."""
+        by_window: dict[MaterialisedWindow, list[bytes]] = {}
+        for member, window in pairs:
+            by_window.setdefault(window, []).append(member)
+        lookups_left = RECOMBINED_LOOKUPS_MAX
+        for window, members in by_window.items():
+            board_window = window.board_window
+            lookups = len(members) * len(board_window.buckets)
+            if lookups > lookups_left or board_window.board.scoring.many_cells:
+                self._windows.fall_behind(window, before, change)
+                self._windows.mark_outdated(window)
+                continue
+            lookups_left -= lookups
+            read = partial(recombined, board_window=board_window, members=members)
+            self._windows.replace_members(window, members, await self._parts.read(read), change)
+            change = await self._flush_if_full(change)
+        return change
 
     async def _restore(
         self, restored: list[tuple[BoardWindow, list[bytes]]], change: Change

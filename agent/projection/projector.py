@@ -20,6 +20,7 @@ from redis.exceptions import OutOfMemoryError, RedisError
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.config import Config
+from agent.errors import Unavailable
 from agent.projection.clamping import check_clamping
 from agent.projection.conditional_writer import ConditionalWriter, WatermarkMismatch
 from agent.projection.decision import (
@@ -313,6 +314,29 @@ class Projector:
             await self.wait_for(*window, TURN_WAIT_S, lsn=self._parts.state().lsn)
         materialised = None if self.windows is None else self.windows.find(window)
         return materialised is not None and materialised.served
+
+    @property
+    def holder(self) -> str:
+        """The name of the other agent that projects; empty if there is none."""
+        watermark = self._holder_watermark if self._phase == Phase.WAITING else None
+        return "" if watermark is None else watermark.claim.agent
+
+    async def keep_range(self, id_: WindowId, timeout_s: float) -> bool:
+        """Keep a range for a while, and wait until it is served; False unless this agent projects.
+
+        Raises:
+            RateLimited: there is no room for it.
+            Unavailable: (`rebuilding`) it is still being computed.
+        """
+        if self._follower is not None and not self._follower.ranges.request(id_):
+            self._pace.hurry()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self.follows and self._follower and not self._follower.ranges.request(id_):
+                    await self.moved.wait()
+                return self.follows
+        detail = f"range {id_[1]!r} of board {id_[0]!r} is still being computed"
+        raise Unavailable("rebuilding", detail, hint="retry shortly")
 
     async def wait_for_copies(self, timeout_s: float) -> None:
         """Wait until today's copies for `keep_yesterday` are taken or overdue, if it projects."""

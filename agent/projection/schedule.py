@@ -50,7 +50,7 @@ def next_update_ms(
         if newest is not None:
             times.append(newest.end_ms)
     for board_window, stored in windows:
-        if board_window.slides:
+        if board_window.is_combined:
             continue
         if stored:
             times.append(board_window.expires_ms or 0)

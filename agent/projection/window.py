@@ -10,7 +10,7 @@ from typing import TypeAlias
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.boards.score_encoding import WEIGHTS_SUFFIX
-from agent.projection.sliding import SlidingScan
+from agent.projection.combined import CombinedScan
 from agent.ranks.group_index import index_keys
 from agent.ranks.keys import DETAILS, DETAILS_SUFFIX, TENURE, WEIGHTS, Keys
 from agent.ranks.scripts import Change
@@ -65,7 +65,7 @@ class Filling:
     For computed windows only:
     since: the writes that the new set includes; None before the scan begins.
     at_ms: the board time as of which it is computed.
-    scan: the scan over the buckets of a sliding window.
+    scan: the scan over the buckets of a range or a sliding window.
     """
 
     board_window: BoardWindow
@@ -75,7 +75,7 @@ class Filling:
     wide: bool = False
     since: Included | None = None
     at_ms: int = 0
-    scan: SlidingScan | None = None
+    scan: CombinedScan | None = None
     after: bytes = b""
     filled: bool = False
     scanned: bool = False
@@ -112,8 +112,8 @@ class Filling:
 
     @property
     def refreshes(self) -> bool:
-        """Whether this refreshes a computed window, whose current set is served meanwhile."""
-        return self.served and self.board_window.computed
+        """Whether this computes a range, or a computed window whose current set is served."""
+        return self.board_window.is_range or (self.served and self.board_window.computed)
 
 
 @dataclass(slots=True, eq=False)

@@ -12,7 +12,8 @@ from collections.abc import Iterable
 import msgspec
 
 from agent.boards.catalog import Board
-from agent.boards.windows.series import Series, Window
+from agent.boards.windows.routing import CountedSeries
+from agent.boards.windows.series import Window
 from agent.errors import NotFound
 from agent.limits import TIME_MS_MAX
 from agent.projection.schedule import AHEAD_MS
@@ -37,9 +38,9 @@ def window_index(
         except NotFound:
             continue
         if board_window.ends and board_window.counted.series.repeats:
-            current, previous[name] = _periods(
-                board_window.counted.series, board_window.window, now_ms
-            )
+            current, previous[name] = _periods(board_window.counted, board_window.window, now_ms)
+        elif board_window.predates_series:
+            continue
         elif board_window.expires_ms is None or now_ms < board_window.expires_ms:
             ahead = board.resolve(name, now_ms + AHEAD_MS)  # a sliding window may move
             current = {ahead.id: ahead.end_ms}
@@ -73,7 +74,7 @@ def window_index(
 
 
 def _periods(
-    series: Series, first: Window, now_ms: int
+    counted: CountedSeries, first: Window, now_ms: int
 ) -> tuple[dict[str, int], dict[str, tuple[int, int]]]:
     """Return the index's `open` and `previous` entries for a series, by window ID.
 
@@ -81,13 +82,14 @@ def _periods(
     time range in which `previous:` does. They cover the windows from `first`, which the name
     selects now, to the next update of the index.
     """
+    series = counted.series
     current: dict[str, int] = {}
     previous: dict[str, tuple[int, int]] = {}
     window: Window | None = series.latest_ended(now_ms) or first
     while window is not None and window.start_ms <= max(first.start_ms, now_ms + AHEAD_MS):
         following = series.after(window)
         expires_ms = series.closes_ms(window) + (series.keep_ms or 0)
-        if now_ms < expires_ms:
+        if now_ms < expires_ms and window.start_ms >= counted.opens_ms:
             if window.start_ms >= first.start_ms:
                 current[window.id] = TIME_MS_MAX if following is None else following.start_ms
             # If it has ended here, it has also ended for a reader whose clock is behind.

@@ -1,13 +1,14 @@
 """Materialised windows: decides which windows are in Redis, and writes their changes.
 
 An active board's window is materialised while it is open or, if it has cells, until it expires.
-Sliding windows always are. A window that starts without cells receives all its members through the
-log, so it is complete immediately. All others need a backfill.
+Sliding windows always are, and ranges while they are read. A window that starts without cells
+receives all its members through the log, so it is complete immediately. All others need a backfill.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
 
@@ -16,6 +17,7 @@ from agent.boards.definition import COUNTERS
 from agent.boards.score_encoding import WEIGHTS_SUFFIX
 from agent.crdt.cell import Row
 from agent.crdt.space import decode_space
+from agent.errors import Refused
 from agent.limits import CLOCK_OFF_MS
 from agent.projection.column_ranges import ColumnRanges
 from agent.projection.groups import index_updates
@@ -71,6 +73,7 @@ class MaterialisedWindows:
 
     copies: the `keep_yesterday` copies. `find` is the only lookup that returns them; see
         yesterday.py.
+    ranges: the windows that are ranges; see ranges.py.
     clamp_suspects: windows to check for clamped scores, each with the offset to continue at.
     clamped: windows with a score beyond their headroom.
     """
@@ -90,6 +93,7 @@ class MaterialisedWindows:
         self._details = details
         self.rebuild_queue = RebuildQueue(counts, clock, memory)
         self.copies: dict[WindowId, MaterialisedWindow] = {}
+        self.ranges: dict[WindowId, MaterialisedWindow] = {}
         self.outdated: dict[WindowId, None] = {}
         self.clamp_suspects: dict[WindowId, int] = {}
         self.clamped: set[WindowId] = set()
@@ -127,17 +131,27 @@ class MaterialisedWindows:
         return [window for by_id in self._boards.values() for window in by_id.values()]
 
     def using(self, space: bytes) -> Iterator[MaterialisedWindow]:
-        """The window of a space, and the sliding windows that are computed from its series."""
+        """The window of a space, and the ranges and sliding windows that are computed from it."""
         if space in self._by_space:
             yield self._by_space[space]
         if (bucket := self.policy.catalog.window_of(space)) is not None:
-            yield from self._sliding_over(bucket)
+            yield from self._combining(bucket)
 
-    def _sliding_over(self, bucket: BoardWindow) -> Iterator[MaterialisedWindow]:
+    def _combining(self, bucket: BoardWindow) -> Iterator[MaterialisedWindow]:
         for sliding in bucket.board.slidings:
             window = self.find((bucket.board.name, sliding.name))
             if window is not None and sliding.counted.prefix == bucket.counted.prefix:
                 yield window
+        for window in self.ranges.values():
+            span, counted = window.board_window.window, window.board_window.counted
+            is_within = span.start_ms <= bucket.window.start_ms < span.end_ms
+            if is_within and counted.marks == bucket.counted.marks:
+                yield window
+
+    @property
+    def computing_ranges(self) -> int:
+        """How many ranges are being computed or refreshed."""
+        return sum(window.filling is not None for window in self.ranges.values())
 
     def unverifiable(self) -> set[MaterialisedWindow]:
         """The windows and copies that may have members without cells: stale or sketched ones."""
@@ -180,7 +194,7 @@ class MaterialisedWindows:
         for counted in board.counted:
             if counted.shown:
                 for window in open_windows(counted.series, now_ms + AHEAD_MS):
-                    if window.id not in windows:
+                    if window.id not in windows and window.start_ms >= counted.opens_ms:
                         windows[window.id] = (board.place(window), False)
         for sliding in board.slidings:
             windows[sliding.name] = (board.place(sliding.window(now_ms)), True)
@@ -191,9 +205,15 @@ class MaterialisedWindows:
         window = MaterialisedWindow(board_window, self._keys, stored, has_details)
         name, window_id = window.id
         self._boards.setdefault(name, {})[window_id] = window
-        if not window.board_window.slides:
+        if board_window.is_range:
+            self.ranges[window.id] = window
+        elif not board_window.slides:
             self._by_space[window.board_window.space] = window
         return window
+
+    def add_range(self, board_window: BoardWindow, change: Change) -> None:
+        """Start to compute a range."""
+        self._begin(self._register(board_window, stored=True), change)
 
     def _schedule(self, board: Board) -> None:
         windows = ((window.board_window, window.stored) for window in self.of(board.name))
@@ -205,7 +225,7 @@ class MaterialisedWindows:
         if board is None or board.definition is None:
             change.unlink(key)
             return
-        ids = self._boards.get(name, ())
+        ids = [each for each in self._boards.get(name, ()) if (name, each) not in self.ranges]
         tenure, now_ms = self.rebuild_queue.tenure, self.clock.now_ms()
         index = window_index(board, ids, tenure, now_ms, bool(self._keys.has_greedy_tags))
         change.put_metadata(key, index)
@@ -221,6 +241,7 @@ class MaterialisedWindows:
             del self._boards[name]
         if self._by_space.get(window.board_window.space) is window:
             del self._by_space[window.board_window.space]
+        self.ranges.pop(window.id, None)
         self.outdated.pop(window.id, None)
         self.clamped.discard(window.id)
         self.column_ranges.forget(window.id)
@@ -368,6 +389,10 @@ class MaterialisedWindows:
                 continue
             expected = self._expected(board, spaces.get(name, ()))
             for window in self.of(name):
+                if window.board_window.is_range:
+                    with suppress(Refused):
+                        same = board.window_or_range(window.id[1], self.clock.now_ms())
+                        expected[same.window.id] = same, True
                 if window.id[1] not in expected:
                     self.remove(window, change)
             for board_window, stored in expected.values():
@@ -416,7 +441,7 @@ class MaterialisedWindows:
                 continue
             for window in self.of(name):
                 board_window = window.board_window
-                if board_window.slides:
+                if board_window.is_combined:
                     continue
                 ends_ms = board_window.expires_ms if window.stored else board_window.closes_ms
                 if ends_ms is not None and ends_ms <= now_ms:
@@ -439,7 +464,7 @@ class MaterialisedWindows:
             counted = window.board_window.counted
             if (
                 counted.marks == row.member
-                and not window.board_window.slides
+                and not window.board_window.is_combined
                 and self.policy.marks.collects(window.board_window.space)
             ):
                 self.remove(window, change)
@@ -458,8 +483,8 @@ class MaterialisedWindows:
             for name in sorted({window.id[0] for window in created}):  # an import creates hundreds
                 self._write_index(name, change)
         for space, board_window in board_windows.items():
-            for sliding in self._sliding_over(board_window) if board_window.board.slidings else ():
-                self.fall_behind(sliding, before, change)
+            for combination in self._combining(board_window):
+                self.fall_behind(combination, before, change)
             window = self._window_for_change(space, change)
             if window is not None and board_window.board.scoring.sketched:
                 self.fall_behind(window, before, change)
@@ -648,6 +673,19 @@ class MaterialisedWindows:
                 change.index(key, [self._hidden_update(window, member, groups=False)])
             if window.has_details:
                 change.details(key, {member: None})
+
+    def replace_members(
+        self,
+        window: MaterialisedWindow,
+        members: Iterable[bytes],
+        pairs: list[bytes],
+        change: Change,
+    ) -> None:
+        """Add the steps that replace members of a computed window with these scores and members."""
+        for member in members:
+            self.remove_member(window, member, change)
+        for key in self._sets_of(window) if pairs else ():
+            self.set_scores(window, key, pairs, change)
 
     def is_leftover(self, key: bytes) -> bool:
         """Whether a key belongs to a window or board that no longer exists."""

@@ -117,7 +117,7 @@ class YesterdayCopies:
         assert day is not None
         # These copies are exact as of the day's start: a sliding window is computed from earlier
         # buckets, and setting a manual clock jumps over that moment and waits for the copies.
-        if copy.board_window.slides or (is_new_day and not self._parts.clock.expiring):
+        if copy.board_window.is_combined or (is_new_day and not self._parts.clock.expiring):
             copy.taken_ms = day.start_ms
         self._copies[copy.id] = copy
         self._windows.rebuild_queue.begin(copy, served=False)

@@ -479,7 +479,8 @@ class SortedSets:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""
         unconfirmed = []
         for shard, each in sets.items():
-            if each.is_outdated or (board_window.day is not None and not each.has_meta):
+            is_optional = board_window.is_range or board_window.day is not None
+            if each.is_outdated or (is_optional and not each.has_meta):
                 raise rebuilding(f"{_name(board_window)} is being rebuilt")
             if each.size:
                 continue

@@ -47,7 +47,8 @@ class UnreadableWindows:
         self, board_window: BoardWindow, error: Unavailable, read: Callable[[], Awaitable[object]]
     ) -> None:
         """Note a read that has failed, which `run` may repeat."""
-        if board_window.day is not None:  # clients get no error for a missing copy of yesterday
+        # Clients get no error for a missing copy of yesterday, and a range is dropped when unread.
+        if board_window.day is not None or board_window.is_range:
             return
         key = board_window.board.name, board_window.window.id
         if key not in self._failures and len(self._failures) < WINDOWS_MAX:

@@ -101,7 +101,7 @@ def reader_services(stack: AsyncExitStack, config: Config) -> ReaderServices:
     stack.push_async_callback(shards.close)
     follower = PolicyFollower(shards, physical_ms, AgentSearch(config, shards).run)
     poller = WatermarkPoller(store.reads)
-    standings = Standings(None, shards, follower.board_now_ms)
+    standings = Standings(None, shards)
     ranks = region_ranks(shards, config, store, None, poller, standings.of)
     return ReaderServices(
         config=config,

@@ -8,13 +8,14 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NoReturn, Protocol
 
+from cachetools import TTLCache
+
 from agent.boards.bans import BanIndex
 from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.erasures import Erasures
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.config import Config
-from agent.entry import rfc3339
-from agent.errors import NotFound, Refused
+from agent.errors import Refused
 from agent.gossip.ring_secret import Secrets, name_of_secret
 from agent.ranks.reads import Ranks
 from agent.region.consistency import FreshnessCache
@@ -23,9 +24,11 @@ from agent.region.overload import Overload, Reads
 from agent.region.saturation import Saturation
 from agent.region.shard_client import Shards
 from agent.region.standings import Standings
+from agent.region.window_lookup import readable_window
 from agent.shards import ring_name
 
 OPEN_WINDOWS_MAX = 10_000
+RANGE_CHECK_S = 1.0  # how often the reads of a range tell the shards that it is in use
 
 
 class Policy(Protocol):
@@ -58,6 +61,7 @@ class RankRegion(ABC):
 
     now_ms: the physical clock, for `as_of`.
     windows: a cache of open windows, by the names that clients use.
+    served_ranges: the ranges that all shards have just confirmed; see range_reads.py.
     awaited: by position, board and window, whether the running `shown_after` succeeds.
     """
 
@@ -72,6 +76,9 @@ class RankRegion(ABC):
     overload: Overload = field(init=False)
     saturation: Saturation = field(init=False)
     windows: dict[tuple[str, str | None], BoardWindow] = field(default_factory=dict)
+    served_ranges: TTLCache[object, None] = field(
+        default_factory=lambda: TTLCache(OPEN_WINDOWS_MAX, RANGE_CHECK_S)
+    )
     awaited: dict[tuple[str, str, str | None], asyncio.Future[bool]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -120,7 +127,7 @@ class RankRegion(ABC):
         return f"{ring_name(self.config.ring.name)}:{secret_id}:{board.generation}"
 
     def window(self, name: str, text: str | None) -> BoardWindow:
-        """A window of a board in use; see `window_of`."""
+        """A window or range of a board in use; see `readable_window`."""
         state = self.state
         board = state.catalog.board(name)
         board_window = self.windows.get((name, text))
@@ -128,8 +135,8 @@ class RankRegion(ABC):
             window = board_window.window
             if window.start_ms <= self.board_now_ms() < window.end_ms:
                 return board_window
-        board_window = window_of(self, state, board, text)
-        if not board_window.slides and self.board_now_ms() < board_window.window.end_ms:
+        board_window = readable_window(board, text, state.marks, self.board_now_ms())
+        if not board_window.is_combined and self.board_now_ms() < board_window.window.end_ms:
             if len(self.windows) >= OPEN_WINDOWS_MAX:
                 self.windows.clear()
             self.windows[name, text] = board_window
@@ -148,30 +155,3 @@ class RankRegion(ABC):
     async def watch_reads(self) -> None:
         """Do the background work of rank reads until cancelled."""
         await self.ranks.run(self.is_current)
-
-
-def window_of(region: RankRegion, state: Policy, board: Board, text: str | None) -> BoardWindow:
-    """A window by name (the one open now) or id, by default the first one; or `unknown_window`."""
-    now_ms = region.board_now_ms()
-    board_window = board.place(board.resolve(text, now_ms))
-    if is_gone(state, board_window, now_ms):
-        over = (
-            board_window.expires_ms
-            if board_window.expires_ms is not None
-            else board_window.window.end_ms
-        )
-        raise NotFound(
-            "unknown_window",
-            f"window: {board_window.window.id!r} of board {board.name!r}"
-            f" expired at {rfc3339(over)}",
-            hint="`keep` in the board definition sets how long windows are retained after their"
-            " grace period",
-        )
-    return board_window
-
-
-def is_gone(state: Policy, board_window: BoardWindow, now_ms: int) -> bool:
-    """Whether a window has expired by this process's clock, or was collected in all regions."""
-    if board_window.expires_ms is not None and board_window.expires_ms <= now_ms:
-        return True
-    return not board_window.slides and state.marks.collects(board_window.space)

@@ -226,20 +226,28 @@ class Shards:
             await self._session.close()
 
     async def ask(
-        self, shard: int, name: str, request: bytes, *, waits: bool = False, local: bool = False
+        self,
+        shard: int,
+        name: str,
+        request: bytes,
+        *,
+        waits: bool = False,
+        local: bool = False,
+        url: str = "",
     ) -> msgspec.Raw:
         """Call another shard, and return its encoded result.
 
         Args:
             waits: the call may block on an event, so it must not be batched with others.
             local: never use another machine's copy of the shard.
+            url: use only the copy at this address.
 
         Raises:
             Refused, Indefinite: the shard's error, or it is unreachable.
         """
         call = request, asyncio.get_running_loop().time()
-        if local:
-            urls = self.candidates(shard, local=True)
+        if local or url:
+            urls = [url] if url else self.candidates(shard, local=True)
             (answered,) = await self._send_batch(shard, name, (request,), urls)
         elif waits or self._reached.get(shard) in self.silent:  # do not queue behind a hung call
             (answered,) = await self._send_calls((shard, name), (call,))
@@ -455,6 +463,7 @@ class ShardCall(Generic[Request, Answer]):
         *,
         waits: bool = False,
         local: bool = False,
+        url: str = "",
         is_shared: bool = False,
     ) -> Answer:
         """Call another shard, like `Shards.ask`. A read raises only Refused.
@@ -473,7 +482,9 @@ class ShardCall(Generic[Request, Answer]):
                 if self._writes and shards.own == NO_SHARD:  # a reader belongs to no machine
                     answer = await shards.ask_any_copy(shard, self.name, packed, waits=waits)
                 else:
-                    answer = await shards.ask(shard, self.name, packed, waits=waits, local=local)
+                    answer = await shards.ask(
+                        shard, self.name, packed, waits=waits, local=local, url=url
+                    )
         except (Indefinite, TimeoutError) as error:
             if self._writes:
                 raise

@@ -83,4 +83,4 @@ def _requested_window(region: Region, request: ShardMembers) -> BoardWindow:
         raise Unavailable(
             "rebuilding", f"shard {shard} is still syncing the definition of {request.board!r}"
         )
-    return board.place(board.resolve(request.window, region.board_now_ms()))
+    return board.window_or_range(request.window, region.board_now_ms())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from itertools import chain, islice
 from operator import itemgetter
@@ -11,8 +11,8 @@ from operator import itemgetter
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.base import Standing
 from agent.errors import Unavailable
+from agent.projection.combined import combined_standings
 from agent.projection.expected import read_standings
-from agent.projection.sliding import pooled_standings
 from agent.ranks.coalesce import Coalescer
 from agent.region.merged_ranks import ShardMembers, window_reference
 from agent.region.shard_client import ShardCall, Shards
@@ -29,10 +29,7 @@ _Standings = list[Standing | None]
 class Standings:
     """Concurrent requests share a snapshot or a call to a shard. A reader has no `async_store`."""
 
-    def __init__(
-        self, async_store: AsyncStore | None, shards: Shards, board_now_ms: Callable[[], int]
-    ) -> None:
-        self._board_now_ms = board_now_ms
+    def __init__(self, async_store: AsyncStore | None, shards: Shards) -> None:
         self._async_store = async_store
         self._shards = shards
         self._coalescer: Coalescer[tuple[int, bytes], _Request, _Standings] = Coalescer(
@@ -70,12 +67,8 @@ class Standings:
         shard, board_window = subject[0], requests[-1][0]
         members = [*chain.from_iterable(map(itemgetter(1), requests))]
         if self._async_store is not None and shard == self._shards.own:
-            read = partial(read_standings, board_window=board_window, members=members)
-            if board_window.slides:
-                spaces = board_window.spaces(self._board_now_ms())
-                read = partial(
-                    pooled_standings, board_window=board_window, members=members, spaces=spaces
-                )
+            function = combined_standings if board_window.is_combined else read_standings
+            read = partial(function, board_window=board_window, members=members)
             standings = await self._async_store.read_briefly(read)
         else:
             try:

@@ -17,6 +17,9 @@ KEPT_COUNTERS = "kept_counters"
 EXACT_TIES = "exact_ties"
 """Final standings compare the times of equal scores to the millisecond."""
 
+BUCKETS = "buckets"
+"""The agent reads corrections in the buckets of sliding windows, and unlikes in any bucket."""
+
 OLDEST_PEER = "0.10.0"
 OLDEST_PEER_FEATURE = "undo"
 """The oldest release that can share a ring with this one, and a name that it introduced."""
@@ -32,5 +35,5 @@ _REQUIRED_BY_OLDEST_PEER = (
 # fmt: on
 
 FEATURES = frozenset(
-    {EXACT_TIES, KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, *_REQUIRED_BY_OLDEST_PEER}
+    {BUCKETS, EXACT_TIES, KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, *_REQUIRED_BY_OLDEST_PEER}
 )

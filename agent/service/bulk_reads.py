@@ -16,6 +16,7 @@ from agent.limits import NEIGHBORS_MAX
 from agent.ranks.reads import AMONG_MAX
 from agent.region.consistency import freshness_of
 from agent.region.overload import Reads
+from agent.region.range_reads import prepare_range
 from agent.region.ranked_entry import RankedEntry
 from agent.region.waiting import shown_after
 from agent.scheduling import pace
@@ -269,6 +270,7 @@ async def _members(context: RankContext, reads: Sequence[Read], after: str | Non
 async def _window(context: RankContext, read: Read, after: str | None) -> BoardWindow:
     """Authorize one read of a batch and wait for its window. Each read fails independently."""
     context.caller.check_board(read.board)
+    await prepare_range(context.services, read.board, read.window)
     if after is None:
         return context.services.window(read.board, read.window)
     return await shown_after(context.services, after, read.board, read.window, context.until_s)

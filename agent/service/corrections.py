@@ -59,8 +59,7 @@ class ScoreCorrection(msgspec.Struct, forbid_unknown_fields=True):
 class CorrectionAnswer(msgspec.Struct):
     """The member's score per window before (`previous`) and after a correction; null for none.
 
-    `changed` is false if this correction or a later one was already known. `skipped` lists the
-    board's sliding windows, which corrections never change.
+    `changed` is false if this correction or a later one was already known.
     """
 
     board: str
@@ -69,7 +68,6 @@ class CorrectionAnswer(msgspec.Struct):
     at: str
     previous: dict[str, Score | None]
     score: dict[str, Score | None]
-    skipped: list[str]
     position: str
     as_of: AsOf
     max_lag_ms: int | None
@@ -158,7 +156,6 @@ async def correct(
         at=rfc3339(outcome.at_ms),
         previous=_scores(board, outcome.previous),
         score=_scores(board, outcome.current),
-        skipped=[sliding.name for sliding in board.slidings],
         position=services.position(receipt.state),
         **services.freshness.of(receipt.state)._asdict(),
     )

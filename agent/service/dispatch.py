@@ -17,10 +17,12 @@ from typing import Any, Generic, Literal, TypeAlias, TypeVar, cast, get_type_hin
 
 import msgspec
 
+from agent.boards.windows.ranges import is_range
 from agent.errors import Indefinite, Malformed, Refused, StoreError, TallyringError
 from agent.limits import PAGE_DEFAULT, PAGE_MEMBERS_MAX
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
+from agent.region.range_reads import prepare_range
 from agent.region.shard_client import ShardCall
 from agent.region.waiting import deadline, read_after, stored_after
 from agent.scheduling import pace
@@ -242,6 +244,8 @@ async def _execute(
     services = context.services
     if action.load is not None:
         services.overload.check(action.load)
+    if isinstance(request, RankRead) and is_range(request.window):
+        await prepare_range(services, request.board, request.window)
     if isinstance(request, ReadAfter) and request.after is not None:
         result = await _read_after(context, action, request)
     else:

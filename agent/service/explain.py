@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import NamedTuple
 
 import msgspec
@@ -17,7 +17,7 @@ import msgspec
 from agent.boards.bans import Ban, board_in, scopes_over
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.rules.base import ExplainedCell, Standing
-from agent.boards.rules.merge import bucket_cells
+from agent.boards.rules.combining import sliding_cells
 from agent.boards.score_format import ScoreFormat
 from agent.boards.windows.record_buckets import Keyed, keyed_of, keys_series
 from agent.boards.windows.series import KEYS
@@ -29,6 +29,7 @@ from agent.entry import Score, rfc3339
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
 from agent.ranks.views import View
+from agent.region.range_reads import prepare_range
 from agent.replica.state import State
 from agent.service.answers import WindowAnswer, answer_from, time_text, window_fields
 from agent.service.dispatch import Context, action
@@ -250,6 +251,9 @@ async def _read_both(
     while True:
         read = await services.async_store.read(partial(_read, cells=cells))
         try:
+            await prepare_range(
+                services, cells.board_window.board.name, cells.board_window.window.id
+            )
             view = await services.ranks.member(cells.board_window, cells.member.decode(), 0)
         except Unavailable as error:
             return read, None, f"{error.detail} ({error.code})"
@@ -261,11 +265,14 @@ async def _read_both(
 def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
     board_window, name = cells.board_window, cells.member
     rule = board_window.board.scoring
-    rows: list[Row] = []
-    for space in cells.spaces:
-        stored = snapshot.rows_of_member(space, name, CELLS_MAX)
-        rows += _bucket_rows(stored) if board_window.slides else stored
-    parts = rule.parts(rows)
+    buckets = [snapshot.rows_of_member(space, name, CELLS_MAX) for space in cells.spaces]
+    if board_window.slides:
+        buckets = [*map(_bucket_rows, buckets)]
+    rows = [*chain.from_iterable(buckets)]
+    if rule.many_cells:  # an actor or a result depends on those in other buckets
+        parts = rule.parts(rows)
+    else:
+        parts = [*chain.from_iterable(map(rule.parts, buckets))]
     keys: list[Keyed] = []
     if rule.counts_by_agent:
         records = _facts(snapshot, board_window, name)
@@ -284,7 +291,7 @@ def _read(snapshot: SqliteSnapshot, cells: MemberCells) -> _Read:
 def _bucket_rows(stored: Sequence[Row]) -> list[Row]:
     """The rows of one bucket that a sliding window counts."""
     writers = {row.slot.removeprefix(sliding_slot(b"")): row for row in stored}
-    cells = bucket_cells({row.slot: row.value for row in stored})
+    cells = sliding_cells({row.slot: row.value for row in stored})
     return [
         writers[slot]._replace(slot=slot, major=major, minor=minor, body=body)
         for slot, (major, minor, body) in cells.items()

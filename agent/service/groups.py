@@ -38,6 +38,7 @@ def selected(
     """The group that a request's `group` selects; None for the whole window."""
     if group is None:
         return None
+    _reject_range(board_window, "group")
     selection = selection_of(board_window.definition.groups, group, is_page)
     grouping = (board_window.definition.groups or ())[selection.position - 1]
     if (
@@ -49,6 +50,12 @@ def selected(
         )
         raise Malformed(detail, field="window", hint=f"add window={name}")
     return selection
+
+
+def _reject_range(board_window: BoardWindow, field: str) -> None:
+    if board_window.is_range:
+        hint = "rank the group's members among themselves instead"
+        raise Malformed("a range has no groups", field=field, hint=hint)
 
 
 async def note_waiting(
@@ -159,6 +166,7 @@ async def list_groups(context: RankContext, request: ListGroups) -> GroupsAnswer
     """List the groups of a grouping in one window, with their sizes."""
     services = context.services
     board_window = services.window(request.board, request.window)
+    _reject_range(board_window, "grouping")
     grouping = find_grouping(board_window.definition.groups, request.grouping, "grouping")
     after = value_bytes(request.cursor, "cursor", DIVISION_BYTES_MAX) if request.cursor else b""
     async with services.room_for(request.limit):

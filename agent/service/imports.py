@@ -137,7 +137,7 @@ async def import_scores(context: Context, request: ImportScoreBatch) -> ImportSu
     request may be partly applied; it is safe to repeat in any region.
     """
     board = adjustable_board(context.services.queue.state, request.board)
-    window = board.resolve(request.window, context.services.board_now_ms())
+    window = board.resolve(request.window, context.services.board_now_ms(), or_bucket=True)
     entries = [
         Entry(row.member, score=row.score, at=row.at, data=row.data, groups=row.groups)
         for row in request.batch.entries

@@ -42,7 +42,7 @@ class LikeScan:
         self._slots = {*map(actor_slot, actors)}
         self._sorted_slots = sorted(self._slots)
         self._open = open_windows(state, board, now_ms)
-        sliding = {it.name: board.place(it.window(now_ms)).spaces(now_ms) for it in board.slidings}
+        sliding = {it.name: board.place(it.window(now_ms)).spaces for it in board.slidings}
         self._sliding = {name: each for name, each in sliding.items() if each[-1] in self._open}
         self._spaces = sorted(set(self._open).union(*self._sliding.values()))
         windows = [route.window for route in self._open.values() if route.shown]

@@ -13,6 +13,7 @@ from agent.entry import name_bytes
 from agent.errors import Malformed, NotFound, NotRanked, Unavailable
 from agent.region.consistency import parse_position
 from agent.region.overload import Reads
+from agent.region.range_reads import prepare_range
 from agent.region.waiting import shown_after
 from agent.service.boards.listing import accessible_boards, check_prefix
 from agent.service.bulk_reads import READS_MAX
@@ -122,6 +123,7 @@ async def _board_rank(
         window = services.window(board, request.window)
     except NotFound:
         return BoardRank(board, None, 0, None)
+    await prepare_range(services, board, request.window)
     if after is not None and (window.computed or not is_projected):
         window = await shown_after(services, after, board, request.window, context.until_s)
     exact = must_be_exact(services, request.exact, after)

@@ -1,8 +1,7 @@
 """Paging: cursors for rank pages, and pages of a member's actors or results.
 
-A sliding window has several spaces, one for each bucket; their names are merged. The number of
-cells that are read for one page is limited, so a page may be short or empty and still have a
-`next`.
+A range or a sliding window has one space per bucket; their names are merged. The number of cells
+that are read for one page is limited, so a page may be short or empty and still have a `next`.
 """
 
 from __future__ import annotations
@@ -82,7 +81,8 @@ def find_cells(
     member, state = name_bytes(request.member), services.queue.state
     check_open(state, member, scope=board_window.scope)
     check_open(state, *names)
-    newest_first = tuple(reversed(board_window.spaces(services.board_now_ms())))
+    buckets = board_window.buckets_of(member, state.bans)
+    newest_first = tuple(map(board_window.counted.space_of, reversed(buckets)))
     return MemberCells(board_window, member, newest_first, services.freshness.of(state))
 
 

@@ -17,7 +17,7 @@ from agent.crdt.slot import Kind, is_of_key
 from agent.entry import Name, Score, name_bytes
 from agent.errors import Malformed, OutOfRange
 from agent.limits import AHEAD_MS_MAX, BODY_BYTES_MAX, REWIND_MEMBERS_MAX, SLOT_BYTES_MAX
-from agent.replica.corrections import adjustable_board
+from agent.replica.corrections import adjustable_board, retained_buckets
 from agent.replica.operation import Rewound
 from agent.replica.rewind import Rewind
 from agent.service.dispatch import Context, Request, action
@@ -51,6 +51,7 @@ class CellsAnswer(msgspec.Struct):
     `backup_to` is the location of its scheduled backups, or empty.
     `rewinds` lists the board's finished rewinds, of which shard 0 learns first.
     `has_finals` is false for a window that never gets final standings, such as an imported one.
+    `buckets` lists the days and hours that only sliding windows have; they can be rewound too.
     `next` is null after the last page. Binary values are base64-encoded in JSON.
     """
 
@@ -65,6 +66,7 @@ class CellsAnswer(msgspec.Struct):
     next: str | None
     max_lag_ms: int | None
     has_finals: bool = True
+    buckets: list[str] = []
 
 
 class ListCells(Request):
@@ -82,8 +84,8 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
     services = context.services
     state, now_ms = services.queue.state, services.board_now_ms()
     board = adjustable_board(state, request.board)
-    board_window = board.place(board.resolve(request.window, now_ms))
-    if board_window.slides:
+    board_window = board.place(board.resolve(request.window, now_ms, or_bucket=True))
+    if board_window.is_combined:
         raise Malformed("a sliding window has no cells of its own", field="window")
     after = name_bytes(request.cursor, "cursor") if request.cursor else b"\0"
     page = await services.async_store.read(
@@ -110,6 +112,7 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
         next=page[-1][0].decode() if page else None,
         max_lag_ms=services.freshness.of(state).max_lag_ms,
         has_finals=certifiable(board_window),
+        buckets=[each.window.id for each in retained_buckets(state, board, now_ms)],
     )
 
 
@@ -199,7 +202,7 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
     if not batch.from_ms <= batch.to_ms <= now_ms + AHEAD_MS_MAX:
         text = f"must be between `from_ms` and {AHEAD_MS_MAX} ms after the agent's clock ({now_ms})"
         raise OutOfRange("out_of_range", text, field="to_ms")
-    window, members = board.resolve(request.window, now_ms).id, {}
+    window, members = board.resolve(request.window, now_ms, or_bucket=True).id, {}
     for index, each in enumerate(batch.members):
         field = f"members[{index}]"
         name, shard = name_bytes(each.member, f"{field}.member"), services.shards.of(each.member)

@@ -19,6 +19,7 @@ from agent.projection.policy import policy_of
 from agent.region.abbreviation import rounded
 from agent.region.consistency import Freshness, least_fresh
 from agent.region.overload import Reads
+from agent.region.range_reads import prepare_range
 from agent.region.shard_client import ShardCall
 from agent.region.waiting import deadline, shown_after, stored_after
 from agent.service.actors import check_distinct, members_with_actor
@@ -123,6 +124,7 @@ async def look_up_scores(context: RankContext, request: LookUpScores) -> LookupA
     if (
         board_window.computed and members
     ):  # pooling buckets or reading a sketch is too slow per request
+        await prepare_range(services, request.board, request.window)
         if after is not None:
             await shown_after(
                 services, after, request.board, board_window.window.id, context.until_s
@@ -169,7 +171,7 @@ async def _read_shard(services: Services, request: _ShardRequest) -> _ShardPart:
     hides = policy.erases if request.board == COUNTERS else policy.hides
     hidden = {member for member in request.members if hides(member, scope)}
     shown, actor = [each for each in request.members if each not in hidden], request.actor
-    spaces = board_window.spaces(services.board_now_ms())[::-1]
+    spaces = board_window.spaces[::-1]
 
     def read(snapshot: SqliteSnapshot) -> _ShardPart:
         part = _ShardPart({}, set(), hidden, fresh)
@@ -181,4 +183,4 @@ async def _read_shard(services: Services, request: _ShardRequest) -> _ShardPart:
         return part
 
     store = services.async_store
-    return await (store.read(read) if board_window.slides else store.read_briefly(read))
+    return await (store.read(read) if board_window.is_combined else store.read_briefly(read))

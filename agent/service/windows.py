@@ -17,7 +17,7 @@ from agent.crdt.space import decode_space
 from agent.entry import rfc3339
 from agent.errors import NotFound
 from agent.limits import PAGE_DEFAULT
-from agent.region.rank_region import is_gone
+from agent.region.window_lookup import is_gone
 from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
@@ -213,9 +213,7 @@ def _kept(state: State, board: Board, name: str, held: Ids, now_ms: int) -> list
         if board_window is None:
             return False
         # What began before its series was added (again) is not the board's.
-        return board_window.window.start_ms < board_window.counted.opens_ms or is_gone(
-            state, board_window, now_ms
-        )
+        return board_window.predates_series or is_gone(state.marks, board_window, now_ms)
 
     return newest_first[: bisect_left(newest_first, True, key=gone)]
 
@@ -235,10 +233,10 @@ def _certified_space(board_window: BoardWindow) -> bytes:
 
 def _state(services: Services, board_window: BoardWindow, final: Final, now_ms: int) -> WindowState:
     window, series = board_window.window, board_window.counted.series
-    if series.endless and not board_window.slides:
+    if series.endless and not board_window.is_combined:
         return WindowState(window.id, "open", None, None, None, None)
     start, end = rfc3339(window.start_ms), rfc3339(window.end_ms)
-    if board_window.slides:
+    if board_window.is_combined:
         return WindowState(window.id, "open", start, end, None, None)
     stage = window_stage(services.queue.state, board_window, final, now_ms)
     waits_for: list[str] | UnsetType = UNSET

@@ -12,15 +12,16 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import BoardWindow
 from agent.boards.rules.trend import KEEP_MAX
+from agent.boards.windows.ranges import is_range
 from agent.crdt.profile import Profile
 from agent.entry import Score
 from agent.errors import Malformed, NotFound, TallyringError
 from agent.ranks.pending import pending_views
 from agent.ranks.views import View
 from agent.region.overload import Reads
-from agent.region.rank_region import window_of
 from agent.region.ranked_entry import RankedEntry
 from agent.region.waiting import read_after
+from agent.region.window_lookup import readable_window
 from agent.service.dispatch import RankContext
 from agent.service.profile_rows import add_profiles
 from agent.service.ranks import MemberAnswer, answers_of_views
@@ -97,7 +98,11 @@ async def check_ranking(
 
 
 async def _check_window(services: RankServices, window: str, boards: Sequence[str]) -> None:
-    """Reject a window that none of the boards has."""
+    """Reject a range, or a window that none of the boards has."""
+    if is_range(window):
+        raise Malformed(
+            "a write cannot return ranks in a range; read them afterwards", field="window"
+        )
 
     def check() -> None:
         state, error = services.state, None
@@ -107,7 +112,7 @@ async def _check_window(services: RankServices, window: str, boards: Sequence[st
             if any(spec.name == window for spec in board.definition.windows):
                 return  # even if it is a season that has expired
             try:
-                window_of(services, state, board, window)
+                readable_window(board, window, state.marks, services.board_now_ms())
             except NotFound as missing:
                 error = error or missing
             else:
@@ -212,7 +217,7 @@ async def _estimated_views(
         for outcome in outcomes
         if not hides(member := outcome.member.encode(), board_window.scope)
     }
-    if board_window.slides:
+    if board_window.is_combined:
         standings = await services.standings.of(board_window, [*scores]) if scores else ()
         composites = {
             member: encoding.composite(standing.score, standing.reached_ms)
@@ -227,6 +232,6 @@ async def _estimated_views(
         }
     sets, look_up = services.ranks.sets, services.standings.of
     views = await pending_views(sets, board_window, composites, neighbors, look_up)
-    if board_window.slides:
+    if board_window.is_combined:
         return views
     return [view for view in views if view.member and view.member.rank <= KEEP_MAX]

@@ -37,6 +37,8 @@ async def compare_with_yesterday(
 ) -> ComparedWindow:
     """As `compare_ranks`. Raises Malformed if the window does not keep yesterday's ranks."""
     window = board_window.window
+    if board_window.is_range:
+        raise Malformed("a range does not keep yesterday's ranks", field="compare")
     spec = next(each for each in board_window.definition.windows if each.name == window.name)
     if not spec.keep_yesterday:
         raise Malformed(

@@ -348,6 +348,15 @@ class SqliteSnapshot(Tables):
             cells_left -= 1
         return members
 
+    def cells_between(
+        self, space: bytes, after: bytes, last: bytes
+    ) -> Iterator[tuple[bytes, bytes, Value]]:
+        """The member, slot and value of each cell of the members in (after, last]."""
+        bounds = (after + b"\0", b""), (last + b"\0", b"")
+        return (
+            (it[0], it[1], it[2:5]) for it in self._cells(space, *bounds, columns=VALUE_COLUMNS)
+        )
+
     def unflushed_members(self, space: bytes) -> int:
         """An upper bound on how many members of a space are newer than the tables."""
         return sum(len(changes.names) for changes in self._view.changes_in(space))

@@ -31,7 +31,7 @@ class Tables:
 
     def __init__(self, connection: sqlite3.Connection, dropped: Container[int] = ()) -> None:
         self._db = self.connection = connection
-        self._runs = Runs(connection, dropped)
+        self._runs = self.runs = Runs(connection, dropped)
 
     @property
     def vv(self) -> Mapping[int, int]:

@@ -1,5 +1,6 @@
 """Corrections and imports on simulated agents: each concurrent pair, then random histories."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -15,6 +16,7 @@ from agent.replica.corrections import Correct
 from agent.replica.imports import ImportScores
 from agent.store.recent import Batch
 from tests.property.correction_oracle import Oracle
+from tests.simulator.combined import combined_standing
 from tests.unit.core_agents import DAY_MS, NOW_MS, TODAY, check_equal, meet, three, write
 
 RULES = ("sum", "best", "latest")
@@ -128,13 +130,22 @@ def test_removal_covers_the_grace_period_but_no_later_window():
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_sliding_windows_ignore_adjustments_in_shared_buckets(rule):
-    windows = (WindowSpec("day"), WindowSpec("last:7d"))
+@pytest.mark.parametrize("first", ["day", "all"])
+def test_sliding_windows_include_the_corrections_of_their_days(rule, first):
+    windows = (WindowSpec(first), WindowSpec("last:7d"))
     (agent,) = three(Definition(rule=rule, windows=windows), names="a")
-    agent.must(play(rule, 9), correct(500))
-    scoring, space = agent.board("b").scoring, agent.space("b", TODAY)
-    pooled = scoring.pooled([agent.store.snapshot().slots_of(space, b"m")])
-    assert (score(agent, TODAY), scoring.standing_of(pooled).score) == (500, 9)
+
+    def last_week():
+        window = agent.board("b").window_or_range("last:7d", NOW_MS)
+        standing = combined_standing(agent.store.snapshot(), window, b"m")
+        return standing and standing.score
+
+    agent.must(play(rule, 900), replace(correct(500), window="day"))
+    assert last_week() == 500
+    agent.must(correct(None))
+    assert last_week() is None
+    agent.must(play(rule, 7), now_ms=NOW_MS + 5)
+    assert last_week() == 7
 
 
 def test_the_cell_format_is_frozen():

@@ -28,6 +28,7 @@ from tests.property.test_discounts import SUM, check_totals, discount_of, slidin
 from tests.property.test_member_merges import DAY_MS, Merging
 from tests.property.test_past_imports import THREE_DAYS, Region
 from tests.property.test_past_undo import standings
+from tests.simulator.combined import combined_standing
 from tests.unit.core_agents import NOW_MS, check_equal, meet, three
 
 CASES = json.loads((Path(__file__).parents[1] / "golden/old-cells.json").read_text())
@@ -143,9 +144,8 @@ def test_repeated_merge_moves_a_closed_day_within_a_sliding_window():
 
     def last_week(member):
         board = store.state().catalog.board("board")
-        spaces = board.place(board.resolve("last:7d", regions.now_ms)).spaces(regions.now_ms)
-        cells = board.scoring.pooled(store.snapshot().slots_of(each, member) for each in spaces)
-        return (standing := board.scoring.standing_of(cells)) and standing.score
+        window = board.window_or_range("last:7d", regions.now_ms)
+        return (standing := combined_standing(store.snapshot(), window, member)) and standing.score
 
     assert [last_week(b"guest"), last_week(b"user")] == [5, None]
     regions.steps("eu merge")

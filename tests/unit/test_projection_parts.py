@@ -215,10 +215,7 @@ def test_pooled_buckets() -> None:
         return definition.scoring.pooled(parts)
 
     one, two = (UP, (5, 1, b"")), (UP, (3, 9, b""))
-    assert pool("sum", [one], [two]) == [one, two]
     assert pool("unique", [one], [two]) == [one, two]
-    assert pool("best", [(b"M", (7, 1, b""))], [(b"M", (4, 2, b""))]) == [(b"M", (7, 1, b""))]
-    assert pool("latest", [(b"L", (7, 1, b""))], [(b"L", (8, 0, b""))]) == [(b"L", (8, 0, b""))]
     on, off = (3, 0, b""), (8, 0, b"")
     for older, newer in ((on, off), (off, on)):
         assert pool("distinct", [(b"Ca", older)], [(b"Ca", newer)]) == [(b"Ca", newer)]

@@ -28,7 +28,7 @@ GUESTS = {
 
 def transfers(name):
     rule = check(Definition(rule=name)).scoring
-    guest = debited(rule, GUESTS[name], is_shown=True)
+    guest = debited(rule, GUESTS[name])
     cells = guest | credited(rule, b"space", b"guest", guest, {})
     return {slot.hex(): value[:2] for slot, value in cells.items() if flags_of(slot)}
 
@@ -55,7 +55,7 @@ def test_the_cells_of_a_sign_in_are_frozen():
     assert sliding_slot(b"M") == b"lM"
     assert group.released_seat(None) == group.released_seat(group.seat(b"a/1-1", 5)) == (1, 1, b"")
     assert tier.inherited(None, 1_000, b"..12345678", "gold") == (999, 0, b"12345678\2gold")
-    guest = debited(check(Definition(rule="best")).scoring, GUESTS["best"], is_shown=True)
+    guest = debited(check(Definition(rule="best")).scoring, GUESTS["best"])
     removal = adjustment_in(guest[b"P"])
     assert removal.key == b"\xff800000000000003d7ffffffffffffffb"
     assert removal.moved_record == MovedRecord(0, b"", (61, -5))
@@ -64,7 +64,7 @@ def test_the_cells_of_a_sign_in_are_frozen():
 def test_the_records_of_history_and_totals_are_frozen():
     past_sum = b"+" + bytes(32)
     cells = {past_sum: (480, 5, b""), b"O": Adjustment(Action.IMPORTED, 9, 500, 20, 4).pack()}
-    guest = debited(check(Definition(rule="sum")).scoring, cells, is_shown=True)
+    guest = debited(check(Definition(rule="sum")).scoring, cells)
     assert adjustment_in(guest[b"O"]).key == b"\xff:t480"
     assert guest[TOTAL_SLOT] == (0, 0, b"t" + (1).to_bytes(8))
     assert {

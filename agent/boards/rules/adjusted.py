@@ -1,14 +1,12 @@
 """How corrections and imports combine with entries.
 
-    concurrent pair           sum                   best                latest
-    correction, entry         the entry adds        the correction      the later `at`
-    import, entry             the entry adds        the better score    the entry
-    correction, correction    the greater (`at`, key) on every board
-    correction, its retry     the first acceptance on every board
-    correction, import        the correction on every board
-    import, import            the later import on every board
-
-Entries always write their usual cells as well, so sliding windows never see an adjustment.
+concurrent pair           sum                   best                latest
+correction, entry         the entry adds        the correction      the later `at`
+import, entry             the entry adds        the better score    the entry
+correction, correction    the greater (`at`, key) on every board
+correction, its retry     the first acceptance on every board
+correction, import        the correction on every board
+import, import            the later import on every board
 """
 
 from __future__ import annotations

@@ -17,12 +17,9 @@ from agent.boards.rules.counting import (
     Writer,
 )
 from agent.boards.score_format import INTEGERS, ScoreFormat
-from agent.crdt import discount
-from agent.crdt.adjustment import ADJUSTMENT_SLOT
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import COUNTER_KINDS, Kind, slot_of_one
-from agent.crdt.total import Total, ranks_at_zero, saturated, score_of, total_of
-from agent.crdt.transfer import ADJUSTED, DEBIT, as_bucket, flags_of
+from agent.crdt.total import Total, ranks_at_zero, saturated, total_of
 from agent.entry import Entry, Score
 from agent.errors import (
     OutOfRange,
@@ -244,16 +241,8 @@ class ScoringRule:
         raise NotImplementedError
 
     def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
-        """One member's cells in the buckets of a sliding window, as one window's."""
-        pool = []
-        for bucket in map(as_bucket, buckets):
-            cells = discount.resolved([cell for cell in bucket if cell[0] != ADJUSTMENT_SLOT])
-            if len(cells) > 1 or (cells and flags_of(cells[0][0])):  # skips most members
-                cells = [cell for cell in cells if not flags_of(cell[0]) & ADJUSTED]
-                if any(flags_of(slot) & DEBIT for slot, _ in cells) and not score_of(cells):
-                    continue  # merged into another member
-            pool += cells
-        return pool
+        """One member's cells in several windows, as one window's; see combining.py."""
+        return [cell for bucket in buckets for cell in bucket]
 
     # --- explaining a score ----------------------------------------------------------------
 

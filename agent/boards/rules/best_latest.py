@@ -14,7 +14,6 @@ from agent.boards.rules.base import (
     ExplainedCell,
     ScoringRule,
     Settings,
-    Slots,
     Standing,
 )
 from agent.boards.rules.counting import CountedBoard, Counting, ReadSet, Writer
@@ -25,7 +24,7 @@ from agent.crdt import body, hybrid_clock, max_register
 from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
-from agent.crdt.transfer import CREDIT, DEBIT, PAST_ROW_SLOT, as_bucket, flags_of
+from agent.crdt.transfer import PAST_ROW_SLOT, flags_of
 from agent.entry import Entry, given_time, key_bytes, name_bytes
 from agent.errors import Malformed
 from agent.limits import DATA_BYTES_MAX, TIME_MS_MIN
@@ -81,14 +80,14 @@ class Register(ScoringRule):
                 self._count_imported(counting, key, own)
             elif value is not current:
                 effect.values[key] = value
-            if not route.shown:
-                continue
             if counting.board.has_adjusted_registers:
                 standing = self._count_adjusted(counting, key, own, at_ms, retry=own == current)
                 wins = standing == self.standing_in(own)
             else:
                 standing = self.standing_in(value)
                 wins = value == own or standing == self.standing_in(own)
+            if not route.shown:
+                continue
             if not wins:
                 superseded.append(route.window)
             if standing is not None:
@@ -194,17 +193,6 @@ class Register(ScoringRule):
     def adjusted(self, adjustment: Adjustment, value_of: ValueOf) -> Standing | None:
         """The standing of a member that has an adjustment."""
         raise NotImplementedError
-
-    def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
-        """The greatest register in the buckets of a sliding window that no merge has moved."""
-        cells = [
-            (slot, value)
-            for bucket in map(as_bucket, buckets)
-            for slot, value in bucket
-            if slot[0] == self.register
-            if len(bucket) == 1 or not any(flags_of(s) == DEBIT and v >= value for s, v in bucket)
-        ]
-        return [max(cells)] if cells else []
 
     def parts(self, rows: Iterable[Row]) -> list[ExplainedCell]:
         """The registers and the adjustment; entries that a correction overrode are marked."""
@@ -327,15 +315,6 @@ class Latest(Register):
     def standing_in(self, value: Value) -> Standing:
         """The newest score, and its time."""
         return Standing(value[1], hybrid_clock.ms_of(value[0]), value[2])
-
-    def pooled(self, buckets: Iterable[Slots]) -> list[tuple[bytes, Value]]:
-        """As in any window, a merged guest's score counts only if the member has none itself."""
-        own, received = list[Slots](), list[Slots]()
-        for bucket in map(as_bucket, buckets):
-            value = dict(bucket).get(_SLOTS[Kind.LATEST]) if len(bucket) > 1 else None
-            is_received = value and any(v == value and flags_of(s) == CREDIT for s, v in bucket)
-            (received if is_received else own).append(bucket)
-        return super().pooled(own) or super().pooled(received)
 
     def over_past_row(self, total: Adjustment, row: Value | None) -> Adjustment:
         """An imported total that overrides a past row, unless that row has a later date."""

@@ -2,9 +2,9 @@
 
 Each actor has a causal-length flag, so a like can be taken back, and actors can be listed.
 
-In a sliding window, the newest bucket in which an actor acted decides. An unlike that finds no flag
-in its bucket writes an UNLIKE cell. That is not a flag, because the bucket may also be a `day`
-window, in which the member must stay unranked. It names the actor only by its hash.
+In a range or a sliding window, the newest bucket in which an actor acted decides. An unlike that
+finds no flag in its bucket writes an UNLIKE cell. That is not a flag, because the member must stay
+unranked in the bucket's own window. It names the actor only by its hash.
 """
 
 from __future__ import annotations
@@ -13,8 +13,11 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby, islice
 
 from agent.boards.rules.base import ExplainedCell, ScoringRule, Slots
-from agent.boards.rules.counting import CountedBoard, Counting, Writer
+from agent.boards.rules.counting import Counting, Writer
 from agent.boards.rules.rejections import refuse_fields
+from agent.boards.windows.routing import Route
+from agent.boards.windows.series import SPAN_MS
+from agent.boards.windows.spec import name_of_id
 from agent.crdt import flag
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind, name_of
@@ -53,7 +56,7 @@ class Distinct(ScoringRule):
             if new is not None:
                 counting.effect.values[key] = new
                 total = counting.effect.totals[owner] = grown(total, Kind.FLAG, current, new)
-            elif current is None and _is_pooled(counting.board, route.space):
+            elif current is None and _is_bucket(counting, route):
                 unlike = (*owner, unlike_slot(key[2]))
                 if counting.value(unlike) is None:
                     counting.effect.values[unlike] = UNLIKED
@@ -74,7 +77,7 @@ class Distinct(ScoringRule):
         return [*flags.items()]
 
     def parts(self, rows: Iterable[Row]) -> list[ExplainedCell]:
-        """One part per actor. The rows of a sliding window come by bucket, newest first."""
+        """One part per actor. The rows of several windows come by bucket, newest first."""
         buckets = [[*group] for _, group in groupby(rows, lambda row: row.space)][::-1]
         newest = {row.slot: row for bucket in buckets for row in bucket}
         flags = self.pooled([(row.slot, row.value) for row in bucket] for bucket in buckets)
@@ -87,8 +90,11 @@ class Distinct(ScoringRule):
         return [ExplainedCell("actor" if on else "actor, gone", row.inc, int(on), None, name)]
 
 
-def _is_pooled(board: CountedBoard, space: bytes) -> bool:
-    return any(each.is_pooled and space.startswith(each.prefix) for each in board.counted)
+def _is_bucket(counting: Counting, route: Route) -> bool:
+    """Whether a range or a sliding window can read a window."""
+    name = name_of_id(route.window)
+    is_pooled = any(each.is_pooled and each.series.name == name for each in counting.board.counted)
+    return is_pooled or (name in SPAN_MS and counting.writer.has_ranges())
 
 
 def actor_slot(actor: bytes) -> bytes:

@@ -8,8 +8,8 @@
 
 Totals are sums of cells, so history that is stored and included must be cancelled. An import does
 that with its offset. A merge cannot rewrite the user's import, and uses the pair of slots that
-transfer.py describes. History that arrives when it is already included is stored where only sliding
-windows read it.
+transfer.py describes. History that arrives when it is already included is withheld: it is stored
+with the prefix of sliding slots, and counts nowhere unless a rewind releases it.
 
 A member has one adjustment, which a merge or a rewind replaces with a correction of its own. Its
 key ends in the `Basis` of the adjustment that it stands for. On `best` and `latest` boards, the
@@ -134,7 +134,7 @@ def settled(cells: Cells) -> dict[bytes, Value]:
 
 
 def _withheld_history(cells: Cells) -> dict[bytes, Value]:
-    """The past sums that only sliding windows read, in the form that counts in the window too."""
+    """The withheld past sums, in the form that counts."""
     withheld = {slot[1:]: value for slot, value in cells.items() if slot[0] == Kind.SLIDING}
     return {
         slot: join(cells.get(slot), value)

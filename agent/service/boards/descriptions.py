@@ -282,7 +282,7 @@ def windows_of(board: Board, now_ms: int) -> list[WindowOfBoard]:
     for name in board.window_names():
         board_window = board.place(board.resolve(name, now_ms))
         window, encoding, next_ms, is_open = board_window.window, board_window.encoding, None, True
-        if board_window.slides or board_window.ends:
+        if board_window.is_combined or board_window.ends:
             next_ms = next((ms for ms in (window.start_ms, window.end_ms) if ms > now_ms), None)
         if board_window.ends:  # there are seasons before their beginning and after their end
             is_open = board_window.counted.opens_ms <= window.start_ms <= now_ms < window.end_ms

@@ -102,11 +102,11 @@ def stored_window(
         earlier = as_exported(board, generation)
         assert earlier is not None, "`last_state` has found the definition"
         board = earlier
-    board_window = board.place(board.resolve(text, at_ms))
+    board_window = board.window_or_range(text, at_ms)
     window = board_window.window
     if is_earlier and board_window.counted.series.repeats:
         _check_named_by_id(board_window, text)
-    if not board_window.slides and services.queue.state.marks.collects(board_window.space):
+    if not board_window.slides and services.queue.state.marks.collects(board_window.spaces[0]):
         raise NotFound(
             "unknown_window",
             f"window: the scores of {window.id!r} of board {name!r} have expired",
@@ -137,13 +137,15 @@ def previous_stored(snapshot: SqliteSnapshot, board_window: BoardWindow) -> str 
 
 def check_same_shape(snapshot: SqliteSnapshot, board_window: BoardWindow) -> None:
     """Raise `board_conflict` if a window only looks empty, because its definition was another."""
-    board, window_id = board_window.board, board_window.window.id
+    board = board_window.board
     spaces = snapshot.spaces_of(prefix_of(board.name, board.generation))
     stored_ids = {decoded.window for decoded in map(decode_space, spaces) if decoded}
-    if window_id in stored_ids and board_window.space not in spaces:
+    for bucket in board_window.buckets:
+        if bucket.id not in stored_ids or board_window.counted.space_of(bucket) in spaces:
+            continue
         raise Conflict(
             "board_conflict",
-            f"generation: {window_id} of board {board.name!r} had another definition in generation"
+            f"generation: {bucket.id} of board {board.name!r} had another definition in generation"
             f" {board.generation}",
             hint="its scores can be read only while the board has the same rule, order, score"
             " format and window bounds as it had then. For a season, the first `end` counts",

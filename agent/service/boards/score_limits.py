@@ -11,7 +11,7 @@ import msgspec
 
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.definition import Definition
-from agent.boards.rules.base import Slots
+from agent.boards.rules.combining import Bucket, combined
 from agent.durations import duration_text
 from agent.errors import Conflict
 from agent.limits import SCORE_MAX
@@ -90,8 +90,8 @@ async def _check_shard(
     services: Services, shard: int, board_window: BoardWindow, old_limit: int
 ) -> None:
     limit = board_window.encoding.score_limit
-    if board_window.slides:
-        windows = {board_window.window.id: board_window.spaces(services.board_now_ms())}
+    if board_window.is_combined:
+        windows = {board_window.window.id: board_window.spaces}
     else:
         prefix = board_window.counted.prefix
         stored = await SHARD_SPACES.run_in(services, shard, prefix)
@@ -129,14 +129,14 @@ def _scan(snapshot: SqliteSnapshot, scan: Scan) -> ScanPage:
     last = min((page[-1][0] for page in pages if page), default=None)
     if last is None:
         return ScanPage()
-    members: defaultdict[bytes, list[Slots]] = defaultdict(list)
-    for page in pages:
+    members: defaultdict[bytes, list[Bucket]] = defaultdict(list)
+    for position, page in enumerate(pages):
         for member, slots in page:
             if member <= last:
-                members[member].append(slots)
+                members[member].append(Bucket(position, slots))
     rule = scan.definition.scoring
     for buckets in members.values():
-        standing = rule.standing_of(rule.pooled(buckets) if len(pages) > 1 else buckets[0])
+        standing = combined(rule, buckets, slides=len(pages) > 1)
         if standing is not None and scan.limit < abs(standing.score) <= scan.old_limit:
             return ScanPage(score=standing.score)
     return ScanPage(last=last)

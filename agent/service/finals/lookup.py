@@ -276,14 +276,14 @@ async def not_certified(services: Services, requested: RequestedFinal) -> NotFou
     state, board_window = services.queue.state, requested.board_window
     stage = window_stage(state, board_window, requested.final, services.board_now_ms())
     assert board_window is not None, "else there is a certificate"
-    if not board_window.slides and board_window.counted.is_past(board_window.window):
+    if not board_window.is_combined and board_window.counted.is_past(board_window.window):
         return NotFound(
             "not_certified",
             f"{requested.window} of board {requested.board.name!r} belongs to an imported history,"
             " which gets no final standings",
             hint="its ordinary ranks can be read until it expires",
         )
-    if not certifiable(board_window) or board_window.slides:
+    if not certifiable(board_window) or board_window.is_combined:
         return NotFound(
             "not_certified",
             f"{requested.window} of board {requested.board.name!r} is not eligible for"

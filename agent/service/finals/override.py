@@ -254,7 +254,7 @@ def _check(
         or not certifiable(board_window)
     ):
         raise _conflict(f"{requested.window} is not eligible for certification")
-    if board_window.slides or not is_closed(requested.space, state.agent, state):
+    if board_window.is_combined or not is_closed(requested.space, state.agent, state):
         if board_window.closes_ms <= services.board_now_ms() and (
             why := of_catching_up(services.peers)
         ):

@@ -64,7 +64,7 @@ SHARD_PAST = ShardCall("past_results", _Lookup, PastResults | None, is_read=True
 
 def check_history(board_window: BoardWindow, field: str) -> None:
     """Raise Malformed if windows of this kind are never certified."""
-    if board_window.slides or not certifies(board_window.board, board_window.counted):
+    if board_window.is_combined or not certifies(board_window.board, board_window.counted):
         detail = f"{board_window.window.name!r} of board {board_window.board.name!r} has no history"
         raise Malformed(detail, field=field, hint=HISTORY_HINT)
 

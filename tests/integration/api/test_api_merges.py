@@ -259,13 +259,13 @@ async def test_a_user_takes_the_guests_seat_without_a_league(api):
     assert await divisions() == [4, 4, 4]
 
 
-async def test_a_moved_correction_stays_out_of_sliding_windows(api):
+async def test_a_moved_correction_counts_in_sliding_windows(api):
     await api.define("xp", rule="sum", windows=named("day", "last:7d"))
     await play(api, "xp", "guest", add=3)
     await send(api, "PUT", "boards/xp/entries/guest", score=50, reason="refund")
     await merge(api)
     assert await scores(api, "xp") == {"user": 50}
-    assert await scores(api, "xp", "window=last:7d") == {"user": 3}
+    assert await scores(api, "xp", "window=last:7d") == {"user": 50}
     guest = await send(api, "GET", "explain/xp/guest")
     assert guest["sums"] == {"added": 3, "adjusted": 47, "merged out": -50}
 

@@ -7,7 +7,7 @@ from math import inf
 from typing import NamedTuple
 
 from tests.property.product.boards import SEASON_END, SEASON_START, TIERS
-from tests.property.product.scores import new_score, sliding_value
+from tests.property.product.scores import combined_value, new_score
 from tests.property.product.standings import Final, Seat, ranked
 from tests.property.product.windows import (
     ALL,
@@ -123,6 +123,22 @@ class Board:
             return None
         return self.buckets.setdefault(day_at(time), Table(self.definition))
 
+    @property
+    def has_only_buckets(self):
+        """Whether it has days only for its sliding window."""
+        return SLIDING in self.definition.windows and "day" not in self.definition.windows
+
+    def retained_days(self):
+        """Oldest first, up to today."""
+        days = (day_at(self.model.now - age * DAY) for age in range(SLIDING_KEEP_DAYS + 2))
+        return [day for day in days if not self.has_expired(day)][::-1]
+
+    def changeable_tables(self, window):
+        """A window's table, and for a day also its bucket."""
+        bucket = self.bucket(window.start) if window.name == "day" else None
+        is_shown = window.name in self.definition.windows
+        return [*([self.table(window)] if is_shown else []), *([bucket] if bucket else [])]
+
     def all_tables(self):
         return [*self.tables.values(), *self.buckets.values()]
 
@@ -177,15 +193,28 @@ class Board:
         visible = {m: score for m, score in scores.items() if not self.is_hidden(m, table)}
         return ranked(self.definition, visible)
 
-    def sliding_rows(self):
-        buckets = [self.bucket(day.start) for day in sliding_days(self.model.now)]
+    def days_of(self, member, days, *, slides, with_disqualified=False):
+        """The member's scores in those days that count. Only a sliding window has all merges."""
+        scores = []
+        for day in days:
+            shown = self.tables.get(day.id)
+            table = self.buckets.get(day) if slides or self.has_only_buckets else shown
+            is_barred = shown and member in shown.disqualified and not with_disqualified
+            if table and member in table.scores and not is_barred:
+                scores.append(table.scores[member])
+        return scores
+
+    def combined_rows(self, days, *, slides=False):
         scores = {}
-        for member in {member for bucket in buckets for member in bucket.scores}:
-            days = [bucket.scores[member] for bucket in buckets if member in bucket.scores]
-            value = sliding_value(member, self.definition, days)
+        for member in {member for table in self.all_tables() for member in table.scores}:
+            own = self.days_of(member, days, slides=slides)
+            value = combined_value(member, self.definition, own, slides=slides)
             if value is not None and not self.is_hidden(member):
                 scores[member] = value
         return ranked(self.definition, scores)
+
+    def sliding_rows(self):
+        return self.combined_rows(sliding_days(self.model.now), slides=True)
 
     def tier_change(self, member, before=inf):
         """What has decided the member's tier before a time; None if nothing has."""
@@ -237,8 +266,12 @@ class Board:
         return Final(self.definition, len(table.finals), self.rows(window), groups, is_held)
 
     def snapshot(self):
-        """The scores that a backup has, by window ID and member."""
+        """The scores that a backup has, by table and member."""
         return {
-            window: {member: score.snapshot() for member, score in table.scores.items()}
-            for window, table in self.tables.items()
+            self.key_of(table): {member: score.snapshot() for member, score in table.scores.items()}
+            for table in self.all_tables()
         }
+
+    def key_of(self, table):
+        """A window's ID, or the day of a bucket."""
+        return next(key for key, each in (self.tables | self.buckets).items() if each is table)

@@ -72,6 +72,13 @@ class Definition:
         return self.has_players and is_mergeable
 
     @property
+    def has_ranges(self):
+        adds_columns = self.rule == "sum" and self.score_format == "columns"
+        return (
+            bool({"day", SLIDING} & {*self.windows}) and self.rule != "trend" and not adds_columns
+        )
+
+    @property
     def yesterday_window(self):
         """The name of the window that has `keep_yesterday`, if any."""
         if not self.keeps_yesterday:

@@ -13,6 +13,7 @@ from tests.property.product.windows import (
     DAY,
     KEEP_FINALS_DAYS,
     SLIDING,
+    day_at,
 )
 
 
@@ -90,12 +91,23 @@ class View:
                 yield from (
                     partial(self.check_groups, window, g) for g in self.definition.groupings
                 )
-        if SLIDING in self.definition.windows:
+        is_old = self.region in self.model.old_regions
+        if SLIDING in self.definition.windows and not (is_old and self._changed_since_release()):
             yield self.check_sliding_window
+        if self.definition.has_ranges and not is_old:
+            yield self.check_range
         if self.board.yesterday:
             yield self.check_yesterday
         if "league" in self.definition.groupings:
             yield self.check_tiers
+
+    def _changed_since_release(self):
+        """Whether the sliding window has what those of the last release ignore."""
+        tables = self.board.all_tables()
+        scores = (
+            score for bucket in self.board.buckets.values() for score in bucket.scores.values()
+        )
+        return any(each.disqualified for each in tables) or any(s.was_adjusted for s in scores)
 
     def final_checks(self):
         for window in self._windows():
@@ -128,6 +140,16 @@ class View:
         subject = self._subject(SLIDING)
         page = await self._read_ok(subject, "show_page", window=SLIDING, profiles=True)
         self._expect_page(subject, page, self.board.sliding_rows())
+
+    async def check_range(self):
+        """The range of all retained days, which stays in Redis between the changes of one day."""
+        days = self.board.retained_days()
+        window = f"{days[0].id}..{days[-1].id}"
+        subject = self._subject(window)
+        page = await self._read_ok(subject, "show_page", window=window, profiles=True)
+        self._expect_page(subject, page, self.board.combined_rows(days))
+        too_long = f"{day_at(days[0].start - DAY).id}..{days[-1].id}"
+        expect(subject, await self._read("show_page", window=too_long), "unknown_window")
 
     async def check_yesterday(self):
         """A copy that was taken later, as after a restart, is allowed to differ."""

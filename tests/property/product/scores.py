@@ -10,7 +10,7 @@ from copy import copy
 from dataclasses import dataclass, replace
 from math import inf
 
-from tests.oracles.scores import mean_of
+from tests.oracles.scores import mean_of, score_of
 
 
 @dataclass(eq=False)
@@ -20,7 +20,7 @@ class Result:
     kind: `entry`, `history` (a past import), `total` (an imported score) or `correction`.
     owner: the member for which it was written. It differs from its holder after a merge.
     key: identifies it, so that a repeat can be recognized.
-    ranks: whether it ranks its member even if the score is 0.
+    ranks: whether it ranks its member even if the score is 0. For an unlike, whether it is stored.
     cancels: the moved result that it takes back from a guest.
     is_undone: it is a past row that counts as never imported, even in a backup.
     undoes: the moved past rows that it takes back from a guest.
@@ -51,6 +51,7 @@ class Score:
         self.seen = {}  # by key, the result that was counted
         self.corrected_at = None  # the time of the last set or removal
         self.ignores_imports = False
+        self.was_adjusted = False  # by a correction, an imported total or a rewind
 
     def __bool__(self):
         """Whether the member has a score."""
@@ -86,9 +87,10 @@ class Score:
     def correct(self, value, now):
         """Set the score, or remove it if `value` is None."""
         self.results = [] if value is None else [Result("correction", value, now, self.member)]
-        self.corrected_at, self.ignores_imports = now, True
+        self.corrected_at, self.ignores_imports, self.was_adjusted = now, True, True
 
     def import_total(self, value, now, *, replaces):
+        self.was_adjusted = True
         if replaces and (self.ignores_imports or self._has_entries()):
             if self.value() != value:
                 self.correct(value, now)
@@ -113,7 +115,7 @@ class Score:
             return
         self.moved = [each for each in self.moved if each in start.moved or each not in end.moved]
         self._rewind(before, end, end_at)
-        self.corrected_at, self.ignores_imports = start.corrected_at, True
+        self.corrected_at, self.ignores_imports, self.was_adjusted = start.corrected_at, True, True
 
     def _is_same(self, before, after):
         return before.value() == after.value()
@@ -425,15 +427,27 @@ def new_score(member, definition):
     return RULES[definition.rule](member, definition)
 
 
-def sliding_value(member, definition, days):
-    """The score in a sliding window, from the member's scores in its days, oldest first."""
-    score, is_best = new_score(member, definition), definition.rule == "best"
-    for day in days:
-        if definition.rule == "distinct":  # an unlike cancels the likes of earlier days
-            score.results = [each for each in score.results if each.actor not in day.versions()]
-        score.results += filter(day.beats_moved, day.results) if is_best else day.results
+def combined_value(member, definition, days, *, slides):
+    """The score in a range or sliding window, from a member's scores in its days, oldest first."""
+    scored = [*filter(None, days)]
     if definition.rule == "latest":
-        score.results = [each for each in score.results if each.owner == member] or score.results
-    if definition.rule == "distinct" and any(days):  # a like that was withdrawn ranks its item at 0
+        own = [day for day in scored if day.winner().owner == member and slides]
+        return (own or scored)[-1].value() if scored else None
+    if definition.rule in ("sum", "best"):
+        values = [day.value() for day in scored]
+        return score_of(definition.rule, values, definition.order) if values else None
+    score = pooled(member, definition, days)
+    if definition.rule == "distinct" and scored:  # a like that was withdrawn ranks its item at 0
         return score.value() or 0
     return score.value()
+
+
+def pooled(member, definition, days):
+    """The results of several days as one score. An unlike cancels the likes of earlier days."""
+    score = new_score(member, definition)
+    for day in days:
+        if definition.rule == "distinct":
+            actors = {each.actor for each in day.results if each.ranks}
+            score.results = [each for each in score.results if each.actor not in actors]
+        score.results += day.results
+    return score

@@ -24,12 +24,14 @@ from tests.property.product.windows import (
     SEASON,
     SLIDING,
     day_at,
-    sliding_days,
     timestamp,
 )
 
 
 def _current_window(board, name):
+    if name == "day" and board.has_only_buckets:
+        require(not board.model.old_regions)
+        return day_at(board.model.now)
     windows = [each for each in board.open_windows(board.model.now) if each.name == name]
     require(windows)
     return windows[0]
@@ -37,6 +39,10 @@ def _current_window(board, name):
 
 def _draw_window(pick, board):
     return pick.one_of(board.open_windows(pick.model.now)).name
+
+
+def _draw_adjusted_window(pick, board):
+    return "day" if board.has_only_buckets and pick.chance(0.5) else _draw_window(pick, board)
 
 
 @step
@@ -56,7 +62,7 @@ class Correct(Step):
         board = pick.board(lambda each: each.is_adjustable)
         value = None if pick.chance(0.3) else pick.value()
         may_omit = pick.chance(0.4) and (value is None or len(board.definition.windows) == 1)
-        window = None if may_omit else _draw_window(pick, board)
+        window = None if may_omit else _draw_adjusted_window(pick, board)
         return cls(board.name, pick.scored_member(board), value, window)
 
     def apply(self, model):
@@ -64,9 +70,18 @@ class Correct(Step):
         windows = board.open_windows(model.now)
         windows = [_current_window(board, self.window)] if self.window else windows
         model.check_not_erased(self.member, board)
+        if board.has_only_buckets and not (
+            self.window or self.value is not None or model.old_regions
+        ):
+            windows += [
+                day
+                for day in board.retained_days()
+                if day.is_open(model.now) or board.bucket(day.start).scores.get(self.member)
+            ]
         for window in windows:
-            board.table(window).score(self.member).correct(self.value, model.now)
-            if self.value is not None:
+            for table in board.changeable_tables(window):
+                table.score(self.member).correct(self.value, model.now)
+            if self.value is not None and board.definition.groupings:
                 board.enter(window, self.member, model.now)
         model.note_score(self.board, self.member)
         model.note("corrections", self.board, self.member)
@@ -129,7 +144,7 @@ class ImportTotal(Step):
     @classmethod
     def draw(cls, pick):
         board = pick.board(lambda each: each.is_adjustable)
-        window = "all" if pick.chance(0.6) else _draw_window(pick, board)
+        window = "all" if pick.chance(0.6) else _draw_adjusted_window(pick, board)
         member, clan = pick.scored_member(board), pick.clan(board)
         return cls(board.name, member, 100 + pick.value(), window, clan, pick.chance(0.2))
 
@@ -137,11 +152,14 @@ class ImportTotal(Step):
         board = model.board(self.board)
         window = _current_window(board, self.window)
         model.check_not_erased(self.member, board)
-        table = board.table(window)
-        table.score(self.member).import_total(self.value, model.now, replaces=self.replaces)
-        board.enter(window, self.member, model.now)
+        for table in board.changeable_tables(window):
+            table.score(self.member).import_total(self.value, model.now, replaces=self.replaces)
+        if board.definition.groupings:
+            board.enter(window, self.member, model.now)
         if self.clan:
-            table.import_clan(self.member, self.clan, model.now, replaces=self.replaces)
+            board.table(window).import_clan(
+                self.member, self.clan, model.now, replaces=self.replaces
+            )
         model.note_score(self.board, self.member)
         model.note("imported totals", self.board, self.member)
 
@@ -200,7 +218,7 @@ class ImportRow(Step):
         takes_day = day in windows or (
             "day" not in definition.windows and (self.is_past or day.is_open(model.now))
         )
-        if bucket and takes_day and day in sliding_days(model.now):
+        if bucket and takes_day and not board.has_expired(day):
             bucket.score(self.member).add_history(copy(result))
         model.note_score(self.board, self.member)
         if self.is_past:
@@ -319,9 +337,13 @@ class Rewind(Step):
         require(all(each and identity in each.scores for each in backups))
         require(all(each.shards == model.shards[model.home] for each in backups))
         model.rewound_at[self.board] = model.now
-        for window in board.open_windows(model.now):
-            start, end = (each.scores[identity].get(window.id, {}) for each in backups)
-            for member, score in board.table(window).scores.items():
+        windows = board.open_windows(model.now)
+        if board.has_only_buckets:
+            require(not model.old_regions)
+            windows += board.retained_days()
+        for table in (each for window in windows for each in board.changeable_tables(window)):
+            start, end = (each.scores[identity].get(board.key_of(table), {}) for each in backups)
+            for member, score in table.scores.items():
                 if member in end and not board.is_erased(member):
                     empty = new_score(member, board.definition)
                     score.rewind(start.get(member, empty), end[member], self.end)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from tests.property.product.model import RejectedError, require
-from tests.property.product.scores import Result
+from tests.property.product.scores import Result, pooled
 from tests.property.product.step import USERS, Step, step
 from tests.property.product.steps_scoring import Enter
-from tests.property.product.windows import day_at, sliding_days
+from tests.property.product.windows import sliding_days
 
 
 def _window(board, window_id):
@@ -187,17 +187,24 @@ class RemoveLikes(Step):
     def apply(self, model):
         board = model.board(self.board)
         require(self.actor not in model.erased)
-        tables = [board.table(window) for window in board.open_windows(model.now)]
-        buckets = [*filter(None, (board.bucket(day.start) for day in sliding_days(model.now)))]
-        if "day" in board.definition.windows:  # today stores the unlikes of earlier days' likes
-            for member in {member for bucket in buckets for member in bucket.scores}:
-                board.table(day_at(model.now)).score(member)
-        for table in tables + buckets:
-            for member, score in table.scores.items():
-                version = score.next_version(self.actor, is_present=False)
-                score.add(
-                    Result("entry", version, model.now, member, f"{model.now}", "", self.actor)
-                )
+        days = sliding_days(model.now)
+        open_days = [day for day in days if day.is_open(model.now)]
+        for window in {*board.open_windows(model.now), *open_days}:
+            for table in board.changeable_tables(window):
+                for score in filter(self._has_like, table.scores.values()):
+                    self._unlike(score, model.now)
+        for member in {member for bucket in board.buckets.values() for member in bucket.scores}:
+            own = board.days_of(member, days, slides=True, with_disqualified=True)
+            if self._has_like(pooled(member, board.definition, own)):
+                for table in board.changeable_tables(days[-1]):  # it overrides the closed days
+                    self._unlike(table.score(member), model.now)
+
+    def _has_like(self, score):
+        return score.versions().get(self.actor, 0) % 2
+
+    def _unlike(self, score, now):
+        version = score.next_version(self.actor, is_present=False)
+        score.add(Result("entry", version, now, score.member, f"{now}", "", self.actor))
 
     async def send(self, ring, model):
         await ring.write("remove_likes", model.home, {"actors": [self.actor]}, board=self.board)

@@ -95,6 +95,8 @@ class Enter(Step):
         tables = [board.table(window) for window in windows]
         tables += [board.bucket(self.at)] if has_bucket else []
         results = [self._result(table.score(self.member), region) for table in tables]
+        if self.is_unlike and model.old_regions and not board.bucket(self.at):
+            results = [replace(each, ranks=each.value > 0) for each in results]
         for table, result in zip(tables, results, strict=True):
             table.score(self.member).add(copy(result))
         for window in windows:
@@ -261,6 +263,9 @@ class Merge(Step):
             raise RejectedError(*codes)
         require(guest in model.merged_into or any(each.holds_score_of(guest) for each in boards))
 
+        # The last release moves a guest's entries in a sliding window, and not its corrected score.
+        require(model.home not in model.old_regions or not any(map(self._is_adjusted, boards)))
+
         keeps_profile = model.home in model.old_regions and model.may_have_profile(guest)
         model.merged_into[guest] = user
         for board in model.boards.values():
@@ -280,6 +285,10 @@ class Merge(Step):
         model.note("merges", member=guest)
         model.note("merges", member=user)
 
+    def _is_adjusted(self, board):
+        scores = (bucket.scores.get(self.guest) for bucket in board.buckets.values())
+        return any(each is not None and each.was_adjusted for each in scores)
+
     def _inherit_tier(self, board):
         theirs, own = board.tier_change(self.guest), board.tier_change(self.user)
         if theirs is not None and (own is None or own.guest == self.guest):
@@ -294,15 +303,11 @@ class Merge(Step):
                 has_score = bool(table.scores[guest])
                 if has_score:
                     board.users[guest] = self.user
-                user, known = table.score(self.user), [*table.score(self.user).results]
-                table.scores[guest].move_to(user, now)
-                is_entry = board.definition.rule in ("best", "latest")  # even a corrected score
-                if is_entry and window.name == "day" and (bucket := board.bucket(now)):
-                    bucket.score(self.user).results += user.results[len(known) :]
+                table.scores[guest].move_to(table.score(self.user), now)
                 self._move_groups(table, now, has_score=has_score)
-        for day in sliding_days(now):
-            bucket = board.bucket(day.start)
-            if bucket and guest in bucket.scores:
+        for day in board.retained_days() if board.has_only_buckets else sliding_days(now):
+            bucket, shown = board.bucket(day.start), board.tables.get(day.id)
+            if bucket and guest in bucket.scores and not (shown and guest in shown.disqualified):
                 if bucket.scores[guest]:
                     board.users[guest] = self.user
                 bucket.scores[guest].move_to(bucket.score(self.user), now)

@@ -22,6 +22,7 @@ from agent.store.lists.marks import final_in
 from tests.oracles.leagues import ExpectedLeague, Seated
 from tests.oracles.scores import score_of
 from tests.simulator import lists
+from tests.simulator.combined import combined_standing
 from tests.simulator.events import START_MS, ShardStep
 from tests.simulator.faults import MakeDisk
 from tests.simulator.script import Settings
@@ -108,9 +109,8 @@ class SignInWorld(MergeWorld):
         for region, name, member in product(REGIONS, self._recent, [*TARGETS, USER]):
             node, numbers = self._node(region, member), self._recent[name]
             board, snapshot = node.disk.state().catalog.board(name), node.disk.snapshot()
-            spaces = board.place(board.resolve(HOURS[1].name, now_ms)).spaces(now_ms)
-            cells = board.scoring.pooled(snapshot.slots_of(it, member.encode()) for it in spaces)
-            standing = board.scoring.standing_of(cells)
+            window = board.window_or_range(HOURS[1].name, now_ms)
+            standing = combined_standing(snapshot, window, member.encode())
             expected = score_of(SLIDING[name], numbers) if member == USER else None
             if (score := standing and standing.score) != expected:
                 yield f"{node}: {member} has {score} on {name}, not {expected}"

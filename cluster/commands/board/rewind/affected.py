@@ -12,7 +12,7 @@ from agent.boards.score_text import to_text
 from agent.entry import Score
 from cluster.commands.board.rewind.job import RewindJob
 from cluster.commands.board.rewind.states import LiveState, by_slot
-from cluster.commands.board.rewind.windows import is_sliding, was_open
+from cluster.commands.board.rewind.windows import was_open
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, Progress
@@ -45,7 +45,7 @@ def _rows(
     live = LiveState(job.api, job.board)
     end = job.end or live
     for each in live.windows:
-        if is_sliding(each) or not was_open(each, job.start.time_ms, end.time_ms):
+        if not was_open(each, job.start.time_ms, end.time_ms):
             continue
         window = each["window"]
         # A backup may have names that were erased since. The agent lists none of them.

@@ -16,7 +16,7 @@ from agent.entry import rfc3339
 from agent.limits import REWIND_MEMBERS_MAX
 from agent.shards import shard_of
 from cluster.commands.board.rewind.states import BackupState, Cell, LiveState, by_slot
-from cluster.commands.board.rewind.windows import Skipped, is_sliding, skipped, was_open
+from cluster.commands.board.rewind.windows import Skipped, skipped, was_open
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, Progress
@@ -102,16 +102,16 @@ class RewindJob:
         for each in live.windows:
             if not was_open(each, from_ms, to_ms):
                 continue
-            window, state = each["window"], "sliding" if is_sliding(each) else each["state"]
+            window, state = each["window"], each["state"]
             done = None
             if state == "open":
                 done = self._rewind(live, window, guests, progress, dry_run=dry_run)
+            if window in live.buckets and not (done and any(done.counts.values())):
+                continue  # it has no changes, or has just expired
             if done:
                 summary.windows.append(done)
             else:
-                has_finals = state == "certified" or (
-                    state != "sliding" and live.has_finals(window)
-                )
+                has_finals = state == "certified" or live.has_finals(window)
                 summary.skipped.append(skipped(self.board, window, state, has_finals=has_finals))
         summary.merged_guests = len(guests)
         if self.end is None and live.lag_ms > LAG_WARNING_MS:

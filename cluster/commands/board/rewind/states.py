@@ -16,6 +16,7 @@ import msgspec
 
 from agent.boards.catalog import Catalog
 from agent.boards.rules.rewind import Cells, Interval, finished_rewinds
+from agent.boards.windows.spec import WindowSpec, buckets_of, is_sliding
 from agent.crdt.cell import Row
 from agent.crdt.space import BOARDS_SPACE
 from agent.errors import NotFound
@@ -23,7 +24,7 @@ from agent.shards import OF_SHARD, name_of_shard, ring_name
 from agent.store.backup import opened
 from agent.store.backup_format import Backup
 from agent.store.tables import Tables
-from cluster.commands.board.rewind.windows import SLIDING_REMEDY, is_sliding, list_windows
+from cluster.commands.board.rewind.windows import list_windows
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, Progress
@@ -66,7 +67,7 @@ class BackupState:
         if self.board is None:
             return None
         try:
-            return self.board.place(self.board.resolve(window, self.time_ms)).space
+            return self.board.place(self.board.resolve(window, self.time_ms, or_bucket=True)).space
         except NotFound:
             return None
 
@@ -115,20 +116,23 @@ def _open_shards(stack: ExitStack, path: Path, progress: Progress) -> list[tuple
 class LiveState:
     """One board on the running agent. Each page is as of the moment it is read.
 
-    windows: as the API lists them.
+    windows: as the API lists them, with `buckets` in place of the sliding windows.
+    buckets: the IDs of the days and hours that only sliding windows have.
     backups_url: the agent's `backup.to`; empty if it has none.
     rewinds: those that have finished.
     lag_ms: the greatest replication lag of the pages so far; infinite if it was unknown.
     """
 
     def __init__(self, api: Api, board: str) -> None:
-        self.windows = list_windows(api, board)
-        stored = [each["window"] for each in self.windows if not is_sliding(each)]
-        if not stored:
-            remedy = SLIDING_REMEDY if self.windows else ""
-            raise CommandError(f"board {board!r} has no window that can be rewound", remedy)
+        listed = list_windows(api, board)
+        if not listed:
+            raise CommandError(f"board {board!r} has no window that can be rewound")
+        self.windows = [each for each in listed if not is_sliding(each["window"])]
         self._get = partial(api.get, f"/v1/boards/{segment(board)}/cells")
-        page = self._page(stored[0], 0)
+        first = (self.windows or listed)[0]["window"]
+        page = self._page(buckets_of(WindowSpec(first))[0].name if is_sliding(first) else first, 0)
+        self.buckets: list[str] = page.get("buckets", [])
+        self.windows += ({"window": it, "state": "open", "start": None} for it in self.buckets)
         self.ring: str = page["ring"]
         self.region: str = page["region"]
         self.backups_url: str = page["backup_to"]
@@ -145,7 +149,7 @@ class LiveState:
         return msgspec.convert(self._page(window, 0)["space"], bytes)
 
     def has_finals(self, window: str) -> bool:
-        """Whether a window that is not sliding gets final standings."""
+        """Whether a window gets final standings."""
         return bool(self._page(window, 0)["has_finals"])
 
     def members(self, window: str) -> Iterator[Member]:

@@ -12,12 +12,10 @@ from agent.limits import AHEAD_MS_MAX, PAGE_MEMBERS_MAX
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.terminal import CommandError
 
-SLIDING_REMEDY = "ban the affected members until the entries have left the window"
-
 
 @dataclass(frozen=True, slots=True)
 class Skipped:
-    """A window that may keep entries from the interval: `closed`, `certified` or `sliding`."""
+    """A window that may keep entries from the interval: `closed` or `certified`."""
 
     window: str
     reason: str
@@ -53,23 +51,16 @@ def list_windows(api: Api, board: str) -> list[dict[str, Any]]:
     return list(windows.values())
 
 
-def is_sliding(window: dict[str, Any]) -> bool:
-    """Whether a listed window is computed from the most recent entries."""
-    return window["start"] is not None and window["closes_at"] is None
-
-
 def was_open(window: dict[str, Any], from_ms: int, to_ms: int) -> bool:
     """Whether a listed window could count entries during the interval."""
     if window["start"] is None:
         return bool(window["state"] == "open")
     has_begun: bool = window["start"] <= rfc3339(to_ms + AHEAD_MS_MAX)
-    return has_begun and (is_sliding(window) or window["closes_at"] > rfc3339(from_ms))
+    return has_begun and bool(window["closes_at"] > rfc3339(from_ms))
 
 
 def skipped(board: str, window: str, state: str, *, has_finals: bool) -> Skipped:
-    """Explain a window that is `sliding`, or whose state is not `open`."""
-    if state == "sliding":
-        return Skipped(window, state, SLIDING_REMEDY)
+    """Explain a window whose state is not `open`."""
     where = f"{board} {shlex.quote(window)}"
     remedy = (
         f"for each member that --affected FILE lists, run: tallyring disqualify {where} MEMBER"

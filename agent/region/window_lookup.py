@@ -1,0 +1,91 @@
+"""Finds the window or range that a read names, and rejects one whose ranking would be wrong."""
+
+from __future__ import annotations
+
+from math import ceil
+
+from agent.boards.catalog import Board, BoardWindow
+from agent.boards.windows.ranges import buckets_between, range_id
+from agent.boards.windows.retention_marks import RetentionMarks
+from agent.boards.windows.series import Calendar, Window
+from agent.boards.windows.zones import DAY_MS
+from agent.entry import rfc3339
+from agent.errors import NotFound
+
+
+def readable_window(
+    board: Board, text: str | None, marks: RetentionMarks, now_ms: int
+) -> BoardWindow:
+    """A window by name or ID, by default the first one, or a range.
+
+    Raises:
+        NotFound: (`unknown_window`) it does not exist, or lacks some of its scores.
+        Malformed: the range is invalid.
+    """
+    board_window = board.window_or_range(text, now_ms)
+    if board_window.is_range:
+        check_retained(board_window, marks, now_ms)
+    elif is_gone(marks, board_window, now_ms):
+        expired_ms = board_window.expires_ms or board_window.window.end_ms
+        raise _unknown(
+            board_window,
+            f"expired at {rfc3339(expired_ms)}",
+            "`keep` in the board definition sets how long windows are retained after their"
+            " grace period",
+        )
+    if board_window.predates_series:
+        raise _never_counted(board_window, marks, now_ms)
+    return board_window
+
+
+def is_gone(marks: RetentionMarks, board_window: BoardWindow, now_ms: int) -> bool:
+    """Whether a window has expired by this process's clock, or was collected in all regions."""
+    if board_window.expires_ms is not None and board_window.expires_ms <= now_ms:
+        return True
+    return not board_window.is_combined and marks.collects(board_window.space)
+
+
+def check_retained(board_window: BoardWindow, marks: RetentionMarks, now_ms: int) -> None:
+    """Reject a range whose oldest bucket is gone. Buckets expire in order."""
+    series, first = board_window.counted.series, board_window.buckets[0]
+    if not is_gone(marks, board_window.board.place(first), now_ms):
+        return
+    retained = series.upcoming(now_ms - series.grace_ms - (series.keep_ms or 0))
+    while retained and is_gone(marks, board_window.board.place(retained), now_ms):
+        retained = series.after(retained)
+    keep_days = ceil((now_ms - series.closes_ms(first) + 1) / DAY_MS)
+    raise _unknown(
+        board_window,
+        f"includes {first.id}, which has expired; the first retained {series.name} is"
+        f" {(retained or first).id}",
+        f"start the range there. Ranges that reach this far back need keep={keep_days}d on the"
+        f" window {series.name!r}; raising `keep` restores nothing that was deleted",
+    )
+
+
+def _never_counted(board_window: BoardWindow, marks: RetentionMarks, now_ms: int) -> NotFound:
+    """The error for a window that began before it was added, with a range that has its scores."""
+    counted, window = board_window.counted, board_window.window
+    ranges = [
+        (range_id(buckets[0], buckets[-1]), buckets)
+        for other in board_window.board.counted
+        if isinstance(other.series, Calendar) and not board_window.board.rejects_ranges
+        if (buckets := buckets_between(other.series, window.start_ms, window.end_ms))
+        if buckets[0].start_ms >= other.opens_ms and _spans(buckets, window)
+    ]
+    hint = f"only windows that start after {rfc3339(counted.opens_ms)} count entries"
+    if ranges:
+        text, buckets = min(ranges, key=lambda each: len(each[1]))
+        hint = f"its scores are in the range {text}"
+        if is_gone(marks, board_window.board.place(buckets[0]), now_ms):
+            hint += f", whose first {buckets[0].name} has expired"
+    return _unknown(board_window, f"began before {counted.series.name!r} was added", hint)
+
+
+def _spans(buckets: tuple[Window, ...], window: Window) -> bool:
+    return (buckets[0].start_ms, buckets[-1].end_ms) == (window.start_ms, window.end_ms)
+
+
+def _unknown(board_window: BoardWindow, problem: str, hint: str) -> NotFound:
+    subject = f"{board_window.window.id!r} of board {board_window.board.name!r}"
+    return NotFound("unknown_window", f"window: {subject} {problem}", hint=hint)
