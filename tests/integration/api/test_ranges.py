@@ -10,7 +10,7 @@ from agent.projection import backfill, ranges
 from agent.region import range_reads
 from agent.store.manual_clock import ManualClock
 from tests.integration.api.test_api_auth import TOKENS
-from tests.integration.fixtures.api_rig import running_api
+from tests.integration.fixtures.api_rig import page, running_api
 from tests.oracles.scores import score_of
 from tests.waiting import eventually
 
@@ -304,7 +304,7 @@ async def test_a_public_page_takes_no_range(tmp_path):
         admin = {"Authorization": "Bearer boss"}
         definition = {"rule": "sum", "public": True, "windows": [DAYS]}
         await api.call("PUT", "/v1/boards/b", definition, headers=admin)
-        assert (await api.get("/v1/boards/b/entries?window=day")).status == 200
+        await page(api, "b")
         path = f"/v1/boards/b/entries?window={THREE_DAYS}"
         assert (await api.call("GET", path, headers=admin)).status == 200
         assert (await api.get(path)).code == "unauthorized"
