@@ -509,9 +509,19 @@ def _show_dry_run(api: Api, name: str, text: str, planned: dict[str, Any]) -> No
     if api.as_json or not planned:  # without a preview, this also checks that the board exists
         answer["generation"] = api.get(path)["generation"]
     if api.as_json:
-        answer["members"] = api.get(f"{path}/entries", limit=1)["total"]
+        answer["members"] = _member_count(api, path)
     answer |= {field: planned[field] for field in ("dropped_tiers", "losses") if field in planned}
     api.show(answer, lambda: f"{text}\nNothing was changed.")
+
+
+def _member_count(api: Api, path: str) -> int:
+    """The size of a board's first window; 0 if it was added and has not begun, or has expired."""
+    try:
+        return int(api.get(f"{path}/entries", limit=1)["total"])
+    except CommandError as error:
+        if error.document.get("code") != "unknown_window":
+            raise
+        return 0
 
 
 def _boards(boards: list[dict[str, Any]]) -> Table:

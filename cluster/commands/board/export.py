@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from cluster.commands.common.api import Api, api_options
+from cluster.commands.common.api import Api, api_options, is_range
 from cluster.commands.common.display_names import profiles_option
 from cluster.commands.common.export_file import output_option, replacing
+from cluster.commands.common.ranges import range_options, selected_window
 from cluster.commands.common.score_cells import CLAMPED_NOTE
 from cluster.commands.common.terminal import CommandError, plural, progress_bar, safe
 
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     help="Window ID, name or previous:NAME. Default: all, or else the board's first window; with"
     " --final, its first window that is certified.",
 )
+@range_options
 @click.option(
     "--past",
     is_flag=True,
@@ -49,11 +51,13 @@ if TYPE_CHECKING:
 @click.option("--version", type=click.IntRange(0), help="With --final: version of the standings.")
 @profiles_option
 @api_options
-def export_board(
+def export_board(  # noqa: PLR0913, PLR0917 -- one per option
     api: Api,
     board: str,
     output: Path,
     window: str | None,
+    first: str | None,
+    last: str | None,
     past: bool,
     keep_guests: bool,
     final: bool,
@@ -79,6 +83,9 @@ def export_board(
         raise click.UsageError("--past cannot be combined with --final or --profiles")
     if keep_guests and not past:
         raise click.UsageError("--keep-guests requires --past")
+    window = selected_window(api, board, window, first, last)
+    if is_range(window) and (past or final):
+        raise click.UsageError("a range cannot be combined with --past or --final")
     if past:
         with replacing(output) as draft, progress_bar() as progress:
             days = export_past(

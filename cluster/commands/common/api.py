@@ -6,7 +6,9 @@ A command prints a table, or with `--json` the agent's own answer.
 from __future__ import annotations
 
 import json
+import re
 import ssl
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -31,6 +33,7 @@ from cluster.commands.common.terminal import (
 
 DEFAULT_URL = "http://127.0.0.1:7401"
 READ_BYTES = 2**16
+RANGE_WAIT_S, RANGE_RETRY_S = 300.0, 0.5  # while the agent computes a range
 IN_OTHER_WORDS = {  # what hints of the API say -> what an operator types; --json shows it as it was
     "PUT /v1/boards/{board}": "'tallyring board define'",
     "GET .../scores?generation=": "'tallyring board export' and --generation ",
@@ -47,6 +50,7 @@ HANGS = (
     " recover"
 )
 Command = TypeVar("Command", bound=Callable[..., Any])
+Result = TypeVar("Result")
 
 
 class NoAgentError(CommandError):
@@ -80,8 +84,12 @@ class Api:
         Raises:
             CommandError: the agent can't be reached, or answered with a problem document.
         """
-        with self._request(method, path, body, query or {}, headers or {}) as response:
-            return self._document(method, response)
+
+        def attempt() -> dict[str, Any]:
+            with self._request(method, path, body, query or {}, headers or {}) as response:
+                return self._document(method, response)
+
+        return _when_computed((query or {}).get("window"), attempt)
 
     def pages(self, path: str, cursor: str | None = None, **query: Any) -> Iterator[dict[str, Any]]:
         """Follow `next` to the end of a list, retrying temporary errors."""
@@ -118,6 +126,11 @@ class Api:
         Raises:
             CommandError: as `send`, or nothing was heard for 30 s.
         """
+        _when_computed(query.get("window"), partial(self._listen, path, query, take))
+
+    def _listen(
+        self, path: str, query: dict[str, Any], take: Callable[[str, dict[str, Any]], None]
+    ) -> None:
         with self._request("GET", path, None, query, {}) as response:
             name, unfinished = b"", b""
             while data := response.read1(READ_BYTES):
@@ -203,6 +216,24 @@ class Api:
             say(shown)
         else:
             show_table(shown)
+
+
+def is_range(window: str | None) -> bool:
+    """Whether a window is a range, such as `day:2026-12-01..2026-12-15`."""
+    return re.match(r"(hour|day|week|month|year):.*\.\.", window or "") is not None
+
+
+def _when_computed(window: str | None, request: Callable[[], Result]) -> Result:
+    """Send a request, and repeat it while the agent computes the range that it reads."""
+    deadline = time.monotonic() + RANGE_WAIT_S
+    while is_range(window) and time.monotonic() < deadline:
+        try:
+            return request()
+        except CommandError as error:
+            if error.document.get("code") != "rebuilding":
+                raise
+        time.sleep(RANGE_RETRY_S)
+    return request()
 
 
 def _doubt(method: str) -> str:

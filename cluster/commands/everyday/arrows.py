@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from cluster.commands.common.api import Api, segment
+from cluster.commands.common.api import Api, is_range, segment
 from cluster.commands.common.terminal import CommandError
 
 
 def comparison(api: Api, board: str, window: str | None) -> str | None:
     """The value of `compare` for a window, given by its name or ID; None if it has no arrows."""
+    if is_range(window):
+        return None
     try:
         specs = api.get(f"/v1/boards/{segment(board)}")["definition"]["windows"]
     except CommandError:  # a public board is read without a token; else the read reports the error

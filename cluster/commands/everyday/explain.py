@@ -8,6 +8,7 @@ import click
 
 from agent.boards.score_text import to_text
 from cluster.commands.common.api import Api, api_options, segment
+from cluster.commands.common.ranges import range_options, selected_window
 from cluster.commands.common.terminal import Table, plural, safe, say, show_table
 
 
@@ -18,12 +19,14 @@ from cluster.commands.common.terminal import Table, plural, safe, say, show_tabl
     "--window",
     help="Window ID, or a name for the current window. Default: the board's first window.",
 )
+@range_options
 @api_options
-def explain(api: Api, board: str, member: str, window: str | None) -> None:
+def explain(api: Api, board: str, member: str, window: str | None, **dates: str | None) -> None:
     """Explain MEMBER's score on BOARD: each cell and idempotency key, with region and time.
 
     Keys, reasons and moderators' names need a token with the admin scope.
     """
+    window = selected_window(api, board, window, **dates)
     answer = api.get(f"/v1/explain/{segment(board)}/{segment(member)}", window=window)
     api.show(answer, lambda: _head(answer))
     if api.as_json:

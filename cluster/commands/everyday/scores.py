@@ -10,8 +10,9 @@ from typing import Any
 import click
 
 from agent.boards.score_text import to_text
-from cluster.commands.common.api import Api, api_options, segment
+from cluster.commands.common.api import Api, api_options, is_range, segment
 from cluster.commands.common.display_names import display_name, profiles_option
+from cluster.commands.common.ranges import range_options, selected_window
 from cluster.commands.common.score_cells import (
     CLAMPED_NOTE,
     number,
@@ -114,6 +115,7 @@ def _write(api: Api, board: str, entry: dict[str, Any]) -> None:
 @click.command(epilog="Example: tallyring top trophies --window day --live")
 @click.argument("board")
 @window_option
+@range_options
 @click.option(
     "--limit", default=10, show_default=True, type=click.IntRange(1, 1000), help="Page size."
 )
@@ -135,10 +137,12 @@ def top(  # noqa: PLR0913, PLR0917 -- one per option
     group_of: str | None,
     live: bool,
     profiles: str | None,
+    **dates: str | None,
 ) -> None:
     """Show the top-ranked members of BOARD, with arrows if the window keeps yesterday's ranks."""
     if live and offset:
         raise CommandError("--offset cannot be used with --live")
+    window = selected_window(api, board, window, **dates)
     path = f"/v1/boards/{segment(board)}"
     query = {"window": window, "profiles": profiles, "compare": comparison(api, board, window)}
     if live:
@@ -180,6 +184,7 @@ def _follow(api: Api, board: str, path: str, query: dict[str, Any]) -> None:
 @click.argument("member", required=False)
 @click.option("--score", "value", type=number, help="Rank this score instead of a member.")
 @window_option
+@range_options
 @click.option(
     "--neighbors",
     default=2,
@@ -201,12 +206,16 @@ def rank(  # noqa: PLR0913, PLR0917 -- one per option
     group: str | None,
     previous: bool,
     profiles: str | None,
+    **dates: str | None,
 ) -> None:
     """Show MEMBER's rank and neighbors on BOARD, or the rank that a --score would have."""
     if (member is None) == (value is None):
         raise click.UsageError("specify either MEMBER or --score")
     if member is None and group is not None:
         raise click.UsageError("--group requires MEMBER")
+    window = selected_window(api, board, window, **dates)
+    if previous and is_range(window):
+        raise click.UsageError("a range has no --previous window")
     if member is None:
         _rank_of_score(api, board, to_text(value), window)
         return
@@ -244,12 +253,19 @@ def rank(  # noqa: PLR0913, PLR0917 -- one per option
 @click.argument("board")
 @click.argument("members", nargs=-1, required=True)
 @window_option
+@range_options
 @profiles_option
 @api_options
 def among(
-    api: Api, board: str, members: tuple[str, ...], window: str | None, profiles: str | None
+    api: Api,
+    board: str,
+    members: tuple[str, ...],
+    window: str | None,
+    profiles: str | None,
+    **dates: str | None,
 ) -> None:
     """Rank MEMBERS of BOARD relative to each other, as in a friends list."""
+    window = selected_window(api, board, window, **dates)
     path = f"/v1/boards/{segment(board)}/among"
     query = {"window": window, "profiles": profiles, "compare": comparison(api, board, window)}
     answer = api.send("POST", path, {"members": members}, query)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from agent.boards.finals.rewards import Rewards, group_of
 from agent.crdt.group import is_division
 from agent.limits import PAGE_MEMBERS_MAX
-from cluster.commands.common.api import Api, segment
+from cluster.commands.common.api import Api, is_range, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError
 from cluster.commands.transfer.spool import temporary_database
@@ -68,7 +68,10 @@ def live_columns(definition: Mapping[str, Any]) -> GroupColumns:
 def window_columns(
     api: Api, board: str, window: str, definition: Mapping[str, Any]
 ) -> GroupColumns:
-    """The columns of a live window, without the leagues that are played in another."""
+    """The columns of a live window, without the leagues that are played in another.
+
+    A range has no groups.
+    """
 
     def is_played(name: str) -> bool:
         try:
@@ -79,7 +82,7 @@ def window_columns(
             return False
         return True
 
-    groupings = definition.get("groups") or ()
+    groupings = () if is_range(window) else definition.get("groups") or ()
     played = [each for each in groupings if not each.get("tiers") or is_played(each["name"])]
     return live_columns({**definition, "groups": played})
 
