@@ -71,7 +71,7 @@ export const pathOf = (...parts) => ["v1", ...parts.map(encodeURIComponent)].joi
 
 // Loads again and again while the page can be seen. `data` stays when a later load fails with
 // `problem`; `loadedAt` is its time. `key` says what is loaded: another one begins anew.
-// `everyMs` may be a constant function of the data.
+// `everyMs` may be a constant function of the data and the latest problem.
 export function usePolled(load, everyMs, key = "") {
   const [state, setState] = useState({ key });
   const reload = useRef();
@@ -82,14 +82,16 @@ export function usePolled(load, everyMs, key = "") {
       again = loading;
       if (loading || over || document.hidden) return;
       loading = true;
+      let problem;
       try {
         data = await load();
         if (!over) setState({ key, data, loadedAt: Date.now() });
-      } catch (problem) {
+      } catch (error) {
+        problem = error;
         if (!over) setState((before) => ({ ...(before.key === key && before), key, problem }));
       }
       loading = false;
-      const pauseMs = typeof everyMs === "function" ? everyMs(data) : everyMs;
+      const pauseMs = typeof everyMs === "function" ? everyMs(data, problem) : everyMs;
       timer = setTimeout(turn, again ? 0 : pauseMs);
     };
     reload.current = turn;

@@ -6,6 +6,17 @@ import { scoreText, windowWords } from "./words.js";
 
 const RULES = ["sum", "best", "latest"];
 
+// A sliding window is corrected through its current day or hour.
+function correctable(windows) {
+  const names = windows.map(({ name }) => name);
+  const ids = windows.map(({ name, window }) => {
+    if (!name.startsWith("last:")) return window;
+    const bucket = name.endsWith("d") ? "day" : "hour";
+    return names.includes(bucket) ? null : bucket;
+  });
+  return [...new Set(ids.filter(Boolean))];
+}
+
 export function Correction({ board: { board, definition, windows }, name, change }) {
   const [removes, setRemoves] = useState(false);
   const [outcome, setOutcome] = useState(null);
@@ -26,7 +37,7 @@ export function Correction({ board: { board, definition, windows }, name, change
       : values[0];
     setOutcome(await change("PUT", `${path}?${query}`, { score, reason }));
   });
-  const open = windows.filter((its) => its.window && !its.name.startsWith("last:"));
+  const open = correctable(windows);
   if (!RULES.includes(definition.rule) || definition.results || !open.length) return null;
   const submit = (event) => {
     event.preventDefault();
@@ -39,7 +50,7 @@ export function Correction({ board: { board, definition, windows }, name, change
       <div class="fields">
         <label>Window
           <select name="window">
-            ${open.map(({ window }) => html`
+            ${open.map((window) => html`
               <option key=${window} value=${window}>${windowWords(window)}</option>`)}
             ${removes && open.length > 1 && html`<option value="">all open windows</option>`}
           </select>

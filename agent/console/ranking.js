@@ -6,12 +6,21 @@ import { html, useEffect, useState } from "./html.js";
 import { PAGE, RankPage, usePaging } from "./paging.js";
 import { ProblemBox } from "./parts.js";
 import { InGroup, Ranks } from "./table.js";
-import { isWindowOf, number, plural, span } from "./words.js";
+import { isRange, isWindowOf, number, plural, span } from "./words.js";
 
 const EVERY_MS = 10_000;
+const REBUILDING_MS = 1_000;
 const RECONNECT_MS = 2_000;
 const ALIVE_MS = 3_000; // a stream is also silent while the agent hangs, so the agent is probed
 const AROUND = 5; // rows on each side of a member
+
+const everyMs = (_, problem) => (problem?.code === "rebuilding" ? REBUILDING_MS : EVERY_MS);
+
+// Whether the first read of a range is still waiting for its result.
+const isComputing = ({ window }, data, problem) => isRange(window) && !data && (!problem || problem.code === "rebuilding");
+const Computing = () => html`<p role="status" aria-busy="true">Computing the ranking…</p>`;
+
+const ageWords = ({ max_lag_ms: lagMs }) => (lagMs === null ? "age unknown" : `up to ${span(lagMs)} old`);
 
 const queryOf = ({ window, group }) =>
   new URLSearchParams({ profiles: true, window, ...(group && { group }) });
@@ -71,17 +80,20 @@ function useTop(path) {
   return state;
 }
 
-// The first page is streamed; later pages are polled. `stage` is unknown for an unlisted window.
+// The first page is streamed; later pages and ranges are polled. `stage` is unknown for an unlisted window.
 export function Current({ view, stage }) {
   const paging = usePaging();
   const url = `${pathOf("boards", view.board, "entries")}?`;
   const query = `${comparedQueryOf(view)}&limit=${PAGE}`;
-  const top = useTop(!paging.query && `${pathOf("boards", view.board, "live")}?${query}`);
-  const load = async () => paging.query && get(`${url}${query}&${paging.query}`);
-  const later = usePolled(load, EVERY_MS, paging.query);
-  const { data: page, problem, oldSince } = paging.query ? later : top;
+  const isPolled = Boolean(paging.query) || isRange(view.window);
+  const top = useTop(!isPolled && `${pathOf("boards", view.board, "live")}?${query}`);
+  const load = async () => isPolled && get(`${url}${query}&${paging.query}`);
+  const polled = usePolled(load, everyMs, paging.query);
+  const { data: page, problem, oldSince } = isPolled ? polled : top;
+  if (!paging.query && isComputing(view, page, problem)) return html`<${Computing} />`;
   let state = stage && html`<span class="tag muted">closed</span>`;
   if (stage === "open") state = html`<small class="live">live</small>`;
+  if (page && isRange(view.window)) state = html`<small>${ageWords(page)}</small>`;
   if (oldSince) state = html`<small>last updated ${span(Date.now() - oldSince)} ago</small>`;
   const title = ({ total }) => (paging.query
     ? plural(total, view.noun)
@@ -93,7 +105,8 @@ export function Current({ view, stage }) {
 export function Around({ view, member }) {
   const path = pathOf("boards", view.board, "entries", member);
   const load = () => get(`${path}?${comparedQueryOf(view)}&neighbors=${AROUND}&exact=true`);
-  const { data: own, problem } = usePolled(load, EVERY_MS);
+  const { data: own, problem } = usePolled(load, everyMs);
+  if (isComputing(view, own, problem)) return html`<${Computing} />`;
   if (!own) return html`<${ProblemBox} problem=${problem} />`;
   const entries = [...own.neighbors, own].sort((one, two) => one.rank - two.rank);
   return html`

@@ -67,13 +67,15 @@ export function groupWords(group) {
   return division.tier ? `${division.tier}, division ${division.code}` : `division ${division.code}`;
 }
 
-export const isWindowOf = (id, name) => `${id}:`.startsWith(`${name}:`);
+export const isRange = (id) => /^(hour|day|week|month|year):.*\.\./.test(id);
+
+export const isWindowOf = (id, name) => !isRange(id) && `${id}:`.startsWith(`${name}:`);
 
 // The name of a league's window. Unless the league names one, the board has only one that repeats.
 export const leagueWindow = ({ windows }, league) => league.window ?? windows.find(repeats).name;
 
-// The groupings that rank members in a window. A league is played in only one.
-export const groupingsIn = (definition, window) => (definition.groups ?? [])
+// The groupings that rank members in a window. A league is played in only one, and a range has none.
+export const groupingsIn = (definition, window) => (isRange(window) ? [] : definition.groups ?? [])
   .filter((grouping) => !grouping.tiers || isWindowOf(window, leagueWindow(definition, grouping)));
 
 // A window's id as people say it: `day:2026-11-30` is "day 2026-11-30".
