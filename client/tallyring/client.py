@@ -26,8 +26,9 @@ class AsyncClient(
 ):
     """Asyncio client. One client works in any number of event loops and forked processes.
 
-    Reads accept `window`, a name (`day` means the current day), `previous:day` or an ID, and
-    default to the board's first window. Pass a write's result as `after` to read your own write.
+    Reads accept `window`, a name (`day` means the current day), `previous:day`, an ID or a range
+    such as `day:2026-12-01..2026-12-15`, and default to the board's first window. Pass a write's
+    result as `after` to read your own write.
     With `profiles=True`, each row has its member's `profile`, or None. `group` restricts a page to
     a group such as "country:DE", and ranks a member within its own group of, say, "league".
     `compare` adds each row's earlier rank as `compared_rank`. Pass "yesterday" for its rank at the
