@@ -25,7 +25,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from copy import copy
 from hashlib import blake2b
-from itertools import chain, groupby, islice
+from itertools import groupby, islice
 from operator import attrgetter
 from typing import NamedTuple, TypeAlias
 
@@ -339,10 +339,13 @@ class Bans(BanIndex):
             if scope in scopes
         ]
 
-    def disqualified_among(self, scope: str, *members: Iterable[bytes]) -> set[bytes]:
-        """Those of some members that are disqualified from a window."""
-        candidates = chain(*members) if self._windows[scope] else ()
-        return {member for member in candidates if scope in self._scopes(member)}
+    def has_disqualified(self, scope: str) -> bool:
+        """Whether any member is disqualified from a window."""
+        return self._windows[scope] > 0
+
+    def disqualifies(self, member: bytes, scope: str) -> bool:
+        """Whether a member is disqualified from a window, regardless of bans."""
+        return scope in self._scopes(member)
 
     def hidden_sum(self, scope: str) -> int:
         """The sum of the digests of the bans that hide members in a scope."""

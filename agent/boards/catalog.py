@@ -19,7 +19,7 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from agent.boards import definition as definitions
-from agent.boards.bans import Bans, board_scope, window_scope
+from agent.boards.bans import board_scope, window_scope
 from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, overruled_of
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, fits_counters
 from agent.boards.rules.base import ScoringRule
@@ -143,14 +143,6 @@ class BoardWindow(NamedTuple):
         if not self.is_combined:
             return (self.window,)
         return buckets_between(self.counted.series, self.window.start_ms, self.window.end_ms)
-
-    def buckets_of(self, member: bytes, bans: Bans) -> Sequence[Window]:
-        """The buckets that count for a member: a combination omits those that disqualify it."""
-        if not self.is_combined:
-            return self.buckets
-        return [
-            it for it in self.buckets if not bans.disqualified_among(self.scope_of(it), [member])
-        ]
 
     @property
     def spaces(self) -> list[bytes]:
@@ -294,6 +286,8 @@ class Board(CountedBoard):
         ended = [PREVIOUS + c.series.name for c in self.counted if c.shown and c.series.repeats]
         if is_range(name):
             hint = f"a range can only be read; name one of its windows instead; {hint}"
+        elif ".." in name:
+            hint = f"a range starts with its kind, as in day:2026-12-01..2026-12-15; {hint}"
         elif ended and name.lower().startswith(("yesterday", "last", "prev")):
             hint = f"for the latest window that has ended, use {' or '.join(ended)}; {hint}"
         elif name.startswith(PREVIOUS):

@@ -18,6 +18,7 @@ set has b = 0 and whole scores like any other, and a second set of *weights* has
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from math import ceil
 
 from agent.boards.definition import TIMED_TIES, Definition
 from agent.boards.score_format import EXACT_BITS
@@ -161,7 +162,7 @@ def encoding_of(definition: Definition, window: Window, span_ms: int) -> ScoreEn
 def range_encoding(definition: Definition, window: Window, buckets: int) -> ScoreEncoding:
     """The encoding of a range, which leaves room for the sum of its buckets' scores.
 
-    Its tick may be longer than a minute. Reads then order more ties by their exact times.
+    Its tick is a millisecond or whole seconds. With a longer one, reads look up more exact times.
     """
     shortest = encoding_of(definition, window, 0)
     if not shortest.b:
@@ -169,7 +170,7 @@ def range_encoding(definition: Definition, window: Window, buckets: int) -> Scor
     headroom = (buckets - 1).bit_length() if definition.rule_type.additive else 0
     headroom = min(headroom, shortest.b - 1)
     least_tick_ms = ((window.end_ms - window.start_ms) >> (shortest.b - headroom)) + 1
-    tick_ms = next((each for each in TICKS_MS if each >= least_tick_ms), least_tick_ms)
+    tick_ms = 1 if least_tick_ms == 1 else 1_000 * ceil(least_tick_ms / 1_000)
     return replace(shortest, tick_ms=tick_ms, headroom=headroom)
 
 

@@ -13,7 +13,7 @@ import structlog
 from redis.exceptions import OutOfMemoryError
 
 from agent.boards.catalog import BoardWindow
-from agent.projection.combined import CombinedScan
+from agent.projection.background_scan import BackgroundScan
 from agent.projection.computed_windows import ComputedWindows, read_trend
 from agent.projection.expected import Members, count_scanned, read_members
 from agent.projection.parts import Parts
@@ -27,7 +27,6 @@ logger = structlog.get_logger()
 
 SCAN_CELLS_MAX = 1_000  # per chunk; a chunk is read while the previous one is written
 SCAN_CHUNKS, SCAN_S = 20, 0.2  # limits of a slice, during which served windows get no changes
-COMBINED_COST = 1_500  # per chunk of a range or a sliding window; see `CombinedScan`
 SWEPT_KEYS_MAX = 100  # checked without yielding to requests
 COUNT_WINDOWS_MAX = 1_000  # windows whose members are counted per slice, within COUNT_S
 COUNT_S = 0.05
@@ -58,6 +57,7 @@ class Backfill:
         self._included = included
         self._sweep_cursor: int | None = 0
         self._swept = False
+        self._scanning = asyncio.Lock()
         self.windows = windows
 
     async def fill(self) -> bool:
@@ -153,7 +153,7 @@ class Backfill:
         """Write the next members of a window to its new key, reading ahead while writing.
 
         Everything that is read here is written before the log is read again. Otherwise it could
-        overwrite newer values.
+        overwrite newer values. `BackgroundScan` prevents that in another way.
         """
         if filling.since is None and filling.board_window.computed:
             window = self._window_of(filling)
@@ -162,7 +162,15 @@ class Backfill:
             day = filling.board_window.day
             filling.at_ms = self._parts.clock.now_ms() if day is None else day.start_ms - 1
             if filling.board_window.is_combined:
-                filling.scan = CombinedScan(filling.board_window, COMBINED_COST)
+                filling.scan = BackgroundScan(
+                    self._parts.async_store, filling.board_window, self._scanning
+                )
+        if filling.scan is not None:
+            if page := await filling.scan.next():
+                await self._put(filling, page)
+                if page.last is None:
+                    filling.end_scan()
+            return
         chunk = await self._writer.with_lease(partial(self._read, filling, filling.after))
         deadline_s = time.monotonic() + SCAN_S
         for chunks_left in range(SCAN_CHUNKS, 0, -1):
@@ -176,9 +184,7 @@ class Backfill:
             chunk = await self._writer.with_lease(reading, partial(self._put, filling, chunk))
 
     async def _read(self, filling: Filling, after: bytes) -> Members:
-        if filling.scan is not None:
-            read = partial(filling.scan.members, after=after)
-        elif filling.board_window.computed:
+        if filling.board_window.computed:
             read = partial(read_trend, filling=filling, after=after)
         else:
             read = partial(

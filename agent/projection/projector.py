@@ -322,19 +322,21 @@ class Projector:
         return "" if watermark is None else watermark.claim.agent
 
     async def keep_range(self, id_: WindowId, timeout_s: float) -> bool:
-        """Keep a range for a while, and wait until it is served; False unless this agent projects.
+        """Keep a range for a while, and wait until it is served; False if this agent cannot do so.
 
         Raises:
             RateLimited: there is no room for it.
             Unavailable: (`rebuilding`) it is still being computed.
         """
-        if self._follower is not None and not self._follower.ranges.request(id_):
+        if self.follows and self._follower and not self._follower.ranges.request(id_):
             self._pace.hurry()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while self.follows and self._follower and not self._follower.ranges.request(id_):
+                while not (self.outage or self._phase == Phase.WAITING):
+                    if self.follows and self._follower and self._follower.ranges.request(id_):
+                        return True
                     await self.moved.wait()
-                return self.follows
+                return False
         detail = f"range {id_[1]!r} of board {id_[0]!r} is still being computed"
         raise Unavailable("rebuilding", detail, hint="retry shortly")
 

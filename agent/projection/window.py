@@ -10,7 +10,7 @@ from typing import TypeAlias
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
 from agent.boards.score_encoding import WEIGHTS_SUFFIX
-from agent.projection.combined import CombinedScan
+from agent.projection.background_scan import BackgroundScan
 from agent.ranks.group_index import index_keys
 from agent.ranks.keys import DETAILS, DETAILS_SUFFIX, TENURE, WEIGHTS, Keys
 from agent.ranks.scripts import Change
@@ -75,7 +75,7 @@ class Filling:
     wide: bool = False
     since: Included | None = None
     at_ms: int = 0
-    scan: CombinedScan | None = None
+    scan: BackgroundScan | None = None
     after: bytes = b""
     filled: bool = False
     scanned: bool = False

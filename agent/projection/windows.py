@@ -665,6 +665,8 @@ class MaterialisedWindows:
 
     def remove_member(self, window: MaterialisedWindow, member: bytes, change: Change) -> None:
         """Add the steps that remove a member from a window."""
+        if window.filling is not None and window.filling.scan is not None:
+            window.filling.scan.rewritten.add(member)
         for key in (window.key,) if window.filling is None else (window.key, window.filling.key):
             change.remove(key, member)
             if window.board_window.encoding.is_fractional:

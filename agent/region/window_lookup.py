@@ -7,7 +7,7 @@ from math import ceil
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.windows.ranges import buckets_between, range_id
 from agent.boards.windows.retention_marks import RetentionMarks
-from agent.boards.windows.series import Calendar, Window
+from agent.boards.windows.series import Calendar, Series, Window
 from agent.boards.windows.zones import DAY_MS
 from agent.entry import rfc3339
 from agent.errors import NotFound
@@ -24,7 +24,7 @@ def readable_window(
     """
     board_window = board.window_or_range(text, now_ms)
     if board_window.is_range:
-        check_retained(board_window, marks, now_ms)
+        _check_retained(board_window, marks, now_ms)
     elif is_gone(marks, board_window, now_ms):
         expired_ms = board_window.expires_ms or board_window.window.end_ms
         raise _unknown(
@@ -45,40 +45,52 @@ def is_gone(marks: RetentionMarks, board_window: BoardWindow, now_ms: int) -> bo
     return not board_window.is_combined and marks.collects(board_window.space)
 
 
-def check_retained(board_window: BoardWindow, marks: RetentionMarks, now_ms: int) -> None:
+def _check_retained(board_window: BoardWindow, marks: RetentionMarks, now_ms: int) -> None:
     """Reject a range whose oldest bucket is gone. Buckets expire in order."""
     series, first = board_window.counted.series, board_window.buckets[0]
-    if not is_gone(marks, board_window.board.place(first), now_ms):
+    retained = _first_retained(board_window.board, series, first, marks, now_ms)
+    if retained == first:
         return
-    retained = series.upcoming(now_ms - series.grace_ms - (series.keep_ms or 0))
-    while retained and is_gone(marks, board_window.board.place(retained), now_ms):
-        retained = series.after(retained)
     keep_days = ceil((now_ms - series.closes_ms(first) + 1) / DAY_MS)
     raise _unknown(
         board_window,
         f"includes {first.id}, which has expired; the first retained {series.name} is"
-        f" {(retained or first).id}",
+        f" {retained.id}",
         f"start the range there. Ranges that reach this far back need keep={keep_days}d on the"
         f" window {series.name!r}; raising `keep` restores nothing that was deleted",
     )
 
 
+def _first_retained(
+    board: Board, series: Series, window: Window, marks: RetentionMarks, now_ms: int
+) -> Window:
+    """A window of a series or, if it is gone, the first later one that is not."""
+    oldest_ms = now_ms - series.grace_ms - (series.keep_ms or 0)
+    while is_gone(marks, board.place(window), now_ms):
+        following = series.at(max(window.end_ms, oldest_ms))
+        assert following is not None, "a calendar has no gaps"
+        window = following
+    return window
+
+
 def _never_counted(board_window: BoardWindow, marks: RetentionMarks, now_ms: int) -> NotFound:
     """The error for a window that began before it was added, with a range that has its scores."""
-    counted, window = board_window.counted, board_window.window
-    ranges = [
-        (range_id(buckets[0], buckets[-1]), buckets)
-        for other in board_window.board.counted
-        if isinstance(other.series, Calendar) and not board_window.board.rejects_ranges
+    board, counted, window = board_window.board, board_window.counted, board_window.window
+    candidates = [
+        (other.series, buckets)
+        for other in board.counted
+        if isinstance(other.series, Calendar) and not board.rejects_ranges
         if (buckets := buckets_between(other.series, window.start_ms, window.end_ms))
         if buckets[0].start_ms >= other.opens_ms and _spans(buckets, window)
     ]
     hint = f"only windows that start after {rfc3339(counted.opens_ms)} count entries"
-    if ranges:
-        text, buckets = min(ranges, key=lambda each: len(each[1]))
-        hint = f"its scores are in the range {text}"
-        if is_gone(marks, board_window.board.place(buckets[0]), now_ms):
-            hint += f", whose first {buckets[0].name} has expired"
+    if candidates:
+        series, buckets = min(candidates, key=lambda each: len(each[1]))
+        retained = _first_retained(board, series, buckets[0], marks, now_ms)
+        if retained == buckets[0]:
+            hint = f"its scores are in the range {range_id(retained, buckets[-1])}"
+        elif retained in buckets:
+            hint = f"its retained {series.name}s are in the range {range_id(retained, buckets[-1])}"
     return _unknown(board_window, f"began before {counted.series.name!r} was added", hint)
 
 

@@ -81,7 +81,10 @@ def find_cells(
     member, state = name_bytes(request.member), services.queue.state
     check_open(state, member, scope=board_window.scope)
     check_open(state, *names)
-    buckets = board_window.buckets_of(member, state.bans)
+    buckets = board_window.buckets
+    if board_window.is_combined:
+        scope_of = board_window.scope_of
+        buckets = [it for it in buckets if not state.bans.disqualifies(member, scope_of(it))]
     newest_first = tuple(map(board_window.counted.space_of, reversed(buckets)))
     return MemberCells(board_window, member, newest_first, services.freshness.of(state))
 

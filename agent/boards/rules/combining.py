@@ -7,7 +7,7 @@ that agent/crdt/transfer.py describes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import reduce
 from operator import attrgetter
 from typing import NamedTuple, TypeAlias
@@ -19,14 +19,15 @@ from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT
 from agent.crdt.cell import Value
 from agent.crdt.past_sums import is_past_sum
 from agent.crdt.slot import Kind
-from agent.crdt.total import Total, combine, ranks_at_zero, score_of, total_of
+from agent.crdt.total import NEVER_MS, Total, combine, ranks_at_zero, score_of, total_of, total_with
 from agent.crdt.transfer import ADJUSTED, CREDIT, DEBIT, as_bucket, flags_of, sliding_slot
 
 Cells: TypeAlias = dict[bytes, Value]
 """One member's cells in one window, by slot."""
 
-Plain: TypeAlias = Sequence[tuple[int, int]]
-"""The major and minor of registers, or the signed amount and time of counter slots."""
+Plain: TypeAlias = list[int]
+"""A member's ordinary entries in many buckets: the major and minor of the greatest register, or
+a sum, the time of its last rise, and that of its last other entry."""
 
 
 class Bucket(NamedTuple):
@@ -36,19 +37,48 @@ class Bucket(NamedTuple):
     cells: Slots
 
 
+def fold_plain(
+    rule: ScoringRule, plain: dict[bytes, Plain], cells: Iterable[tuple[bytes, int, int]]
+) -> None:
+    """Add ordinary cells, each as its member, its major or signed amount, and its minor.
+
+    This runs for nearly every cell of a range, so it creates no objects for a known member.
+    """
+    find = plain.get
+    if rule.register:
+        for member, major, minor in cells:
+            own = find(member)
+            if own is None or major > own[0] or (major == own[0] and minor > own[1]):
+                plain[member] = [major, minor]
+        return
+    for member, amount, at_ms in cells:
+        if (own := find(member)) is None:
+            own = plain[member] = [0, NEVER_MS, NEVER_MS]
+        own[0] += amount
+        position = 1 if amount > 0 else 2
+        if at_ms > own[position]:
+            own[position] = at_ms
+
+
 def combined(
-    rule: ScoringRule, buckets: Sequence[Bucket], plain: Plain = (), *, slides: bool
+    rule: ScoringRule, buckets: Sequence[Bucket], plain: Plain | None = None, *, slides: bool
 ) -> Standing | None:
     """A member's standing from its buckets, oldest first.
 
     Args:
-        plain: stands for further buckets in which it has only ordinary entries. That is faster.
+        plain: its further buckets, if `fold_plain` has read them.
     """
     if isinstance(rule, Register):
         return _of_registers(rule, buckets, plain, slides=slides)
     if not rule.counts_by_agent:
         return rule.standing_of(rule.pooled(each.cells for each in buckets))
-    totals = [_plain_total(plain)] if plain else []
+    totals = []
+    if plain:
+        score, rise_ms, other_ms = plain
+        rose = rise_ms != NEVER_MS
+        totals.append(total_with((score, rise_ms if rose else other_ms, rose, 1)))
+        if not buckets:  # most members
+            return rule.standing(totals[0])
     totals += filter(None, (bucket_total(dict(each.cells), slides=slides) for each in buckets))
     if not totals:
         return None
@@ -117,12 +147,6 @@ def _hiding_debits(cells: Cells, adjustment_slot: bytes, *, slides: bool) -> lis
     return [cells[slot] for slot in slots]
 
 
-def _plain_total(plain: Plain) -> Total:
-    amounts, times = zip(*plain, strict=True)
-    rises = times if min(amounts) > 0 else [at_ms for amount, at_ms in plain if amount > 0]
-    return Total(sum(amounts), max(rises or times), bool(rises), 1)
-
-
 class _Latest(NamedTuple):
     """A score on a `latest` board, with a time inside its bucket."""
 
@@ -132,10 +156,12 @@ class _Latest(NamedTuple):
 
 
 def _of_registers(
-    rule: Register, buckets: Sequence[Bucket], plain: Plain, *, slides: bool
+    rule: Register, buckets: Sequence[Bucket], plain: Plain | None, *, slides: bool
 ) -> Standing | None:
     """The best score, or that of the newest bucket."""
-    greatest_plain = (*max(plain), b"") if plain else None
+    greatest_plain = (plain[0], plain[1], b"") if plain else None
+    if not buckets:  # most members
+        return greatest_plain and rule.standing_in(greatest_plain)
     values = [bucket_register(rule, dict(each.cells), slides=slides) for each in buckets]
     if rule.best_wins:
         best = max(filter(None, (*values, greatest_plain)), default=None)

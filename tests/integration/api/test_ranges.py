@@ -1,12 +1,14 @@
 """Ranges and sliding windows equal the combination of their days, as the API shows those."""
 
+import asyncio
 import random
 from collections import defaultdict
 from datetime import date, timedelta
 
 import pytest
 
-from agent.projection import backfill, ranges
+from agent.projection import background_scan, ranges
+from agent.projection.background_scan import BackgroundScan
 from agent.region import range_reads
 from agent.store.manual_clock import ManualClock
 from tests.integration.api.test_api_auth import TOKENS
@@ -88,7 +90,7 @@ async def test_every_read_accepts_a_range(api):
     assert (await api.post("/v1/ranks", {"reads": reads})).body["reads"][0]["score"] == 8
     explained = (await api.get(f"/v1/explain/b/bob?window={day(1)}..{day(6)}")).body
     assert (explained["score"], sorted(p["amount"] for p in explained["parts"])) == (8, [1, 7])
-    ranks = (await api.get(f"/v1/members/bob/ranks?window={day(1)}..{day(7)}")).body
+    ranks = (await api.get(f"/v1/ranks/bob?window={day(1)}..{day(7)}")).body
     assert [each["entry"]["score"] for each in ranks["boards"] if each["board"] == "b"] == [8]
 
 
@@ -136,7 +138,7 @@ async def test_each_rule_combines_its_days(api, definition, entries, expected):
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("rule", ["sum", "best", "latest"])
 async def test_combinations_equal_their_days_after_random_changes(api, monkeypatch, rule, seed):
-    monkeypatch.setattr(backfill, "COMBINED_COST", 40)
+    monkeypatch.setattr(background_scan, "STEP_COST", 40)
     rng, field = random.Random(seed), "add" if rule == "sum" else "score"
     members = [f"m{number:02}" for number in range(60)]
     await api.define("b", rule=rule, windows=[DAYS, {"name": "last:4d"}])
@@ -209,6 +211,27 @@ async def test_moderation_shows_before_the_next_refresh(api):
         for window in (THREE_DAYS, "last:7d"):
             rows = (await read(api, window)).body["entries"]
             assert {row["member"]: row["score"] for row in rows} == expected, (path, window)
+
+
+async def test_a_page_that_was_read_before_a_ban_does_not_restore_the_member(api, monkeypatch):
+    await three_days(api)
+    read_step, has_read, may_return = BackgroundScan._read, asyncio.Event(), asyncio.Event()
+
+    async def delayed(*arguments):
+        step = await read_step(*arguments)
+        has_read.set()
+        await may_return.wait()
+        return step
+
+    monkeypatch.setattr(BackgroundScan, "_read", delayed)
+    reading = asyncio.create_task(read(api, THREE_DAYS))
+    await has_read.wait()
+    await send(api, "PUT", "bans/bob", reason="r")
+    await play(api, "dee", add=1)
+    assert await scores(api, "day") == {"cy": 6, "dee": 1, "ann": -1}  # live ranks do not wait
+    may_return.set()
+    await reading
+    assert "bob" not in [row["member"] for row in (await read(api, THREE_DAYS)).body["entries"]]
 
 
 async def test_an_open_range_reports_its_age_and_a_closed_one_stays_current(api):
@@ -295,6 +318,8 @@ async def test_an_added_window_names_the_range_with_its_earlier_scores(api):
         assert response.code == "unknown_window"
         assert await scores(api, response.body["hint"].split()[-1]) == expected
     await go_to(api, 63)
+    retained = (await read(api, "month:2025-12")).body["hint"].split()[-1]
+    assert retained == "day:2025-12-03..2025-12-31"
     assert await scores(api, "month") == {}
 
 

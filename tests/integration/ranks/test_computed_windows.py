@@ -13,7 +13,7 @@ from agent.boards.rules import trend
 from agent.boards.windows.spec import WindowSpec
 from agent.entry import Entry
 from agent.errors import Unavailable
-from agent.projection import backfill
+from agent.projection import background_scan
 from agent.projection.backfill import Backfill
 from agent.ranks.embedded import EmbeddedValkey
 from agent.ranks.keys import AS_OF, Keys
@@ -60,7 +60,7 @@ def scores_of(board: str, said: list[tuple[str, str, int, Any]]) -> dict[str, in
 async def test_sliding_windows_equal_a_model(
     server: EmbeddedValkey, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backfill, "SCAN_CELLS_MAX", 60)
+    monkeypatch.setattr(background_scan, "STEP_COST", 60)
     random = Random(21)
     names = [f"p{number:02}" for number in range(30)]
     async with rig(tmp_path / "eu", server.url) as agent:
@@ -172,8 +172,7 @@ async def test_a_window_slides_though_nothing_is_written(agent: Rig) -> None:
 async def test_what_comes_while_a_window_is_computed_is_not_claimed(
     server: EmbeddedValkey, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backfill, "SCAN_CELLS_MAX", 50)
-    monkeypatch.setattr(backfill, "SCAN_CHUNKS", 1)
+    monkeypatch.setattr(background_scan, "STEP_COST", 50)
     scan = Backfill._scan
     async with rig(tmp_path / "eu", server.url, derived_s=3_600.0) as agent:
         agent.define("points", rule="sum", windows=SLIDING)
@@ -183,9 +182,9 @@ async def test_what_comes_while_a_window_is_computed_is_not_claimed(
         async def watched(one: Backfill, filling: Any) -> None:
             nonlocal slices
             await scan(one, filling)
-            if filling.id == ("points", "last:3d"):
+            if filling.id == ("points", "last:3d") and filling.after:
                 slices += 1
-                if slices == 2:  # behind the scan
+                if slices == 1:  # behind the scan
                     agent.add("points", {"p000": 1})
 
         monkeypatch.setattr(Backfill, "_scan", watched)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from agent.boards.windows.spec import WindowSpec
-from agent.projection import backfill
+from agent.projection import backfill, background_scan
 from agent.projection.conditional_writer import ConditionalWriter
 from agent.projection.rebuild_requests import REBUILDS_MAX, Rebuilds, RebuildState
 from agent.projection.status import Phase
@@ -169,7 +169,7 @@ async def test_new_boards_in_every_slice_do_not_starve_a_rebuild(agent, monkeypa
 async def test_windows_that_are_computed_without_end_hold_up_no_rebuild(
     agent: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backfill, "SCAN_CELLS_MAX", 50)  # a computation takes several slices
+    monkeypatch.setattr(background_scan, "STEP_COST", 50)  # a computation takes several slices
     scores, form = agent.fill(2_000), {f"m{n}": 1 for n in range(2_000)}
     agent.define("form", rule="sum", windows=(WindowSpec("last:3d"),))
     agent.add("form", form)
