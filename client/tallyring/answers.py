@@ -109,13 +109,11 @@ class Corrected(Written):
 
     score, previous: the new and old score by window ID; None where the member has none.
     changed: False if this correction or a newer one was already stored, as after a retry.
-    skipped: sliding windows, which cannot be corrected.
     """
 
     changed: bool
     at: datetime
     previous: Mapping[str, Value | None]
-    skipped: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
