@@ -33,7 +33,7 @@ from cluster.local_ring.agent import LocalAgent
 
 DAYS, ROUNDS, READS = 30, 5, 300
 MEMBERS_MIN = 10
-LIVE_INTERVAL_S, LIVE_S = 0.01, 5.0  # writes run for this many time units
+LIVE_INTERVAL_S, LIVE_S = 0.01, 8.0  # writes run for this many time units
 DEFINITION = {"rule": "sum", "windows": [{"name": "day", "keep": "60d", "certify": False}]}
 UNION = "ZUNIONSTORE"
 
@@ -166,8 +166,15 @@ class _Board:
             return 1_000 * quantiles(await asyncio.gather(*writes), n=100, method="inclusive")[-1]
 
         idle_ms, writing = await p99_ms(), asyncio.create_task(p99_ms())
-        for _ in range(ROUNDS):
-            if not writing.done():
-                await self._first_read()
+        reads_s = [await self._first_read()]
+        while len(reads_s) < ROUNDS and not writing.done():
+            reads_s.append(await self._first_read())
         name = f"p99 of {name} while ranges are computed"
-        return Figure(name, "ms", (await writing,), Aim(100, False), {"idle": (idle_ms,)})
+        return Figure(
+            name,
+            "ms",
+            (await writing,),
+            Aim(100, False),
+            {"idle": (idle_ms,)},
+            note=f"the first of those reads took {reads_s[0]:.1f} s",
+        )

@@ -603,7 +603,7 @@ _CORRECTIONS = (
         corrections.remove_score,
         adapter=keyed,
         query=(*REMOVAL, PREVIEW),
-        codes=CORRECTION_CODES,
+        codes=(*CORRECTION_CODES, "feature_unsupported"),
         headers=KEY_HEADERS,
     ),
     Route(
@@ -613,7 +613,7 @@ _CORRECTIONS = (
         body="correction",
         adapter=keyed,
         query=(CORRECTED_WINDOW, PREVIEW),
-        codes=(*CORRECTION_CODES, "grow_only"),
+        codes=(*CORRECTION_CODES, "feature_unsupported", "grow_only"),
         headers=KEY_HEADERS,
     ),
     Route(
@@ -637,6 +637,7 @@ _CORRECTIONS = (
         query=(TARGET, REPLACE, DRY_RUN),
         codes=(
             "unknown_board",
+            "feature_unsupported",
             "unknown_window",
             "window_closed",
             *CLOSED_CODES,
@@ -688,6 +689,7 @@ _CORRECTIONS = (
         query=(STORED_WINDOW, SHARD, DRY_RUN),
         codes=(
             "unknown_board",
+            "feature_unsupported",
             "unknown_window",
             "window_closed",
             "board_conflict",

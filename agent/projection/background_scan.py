@@ -15,7 +15,7 @@ from agent.scheduling import pace
 from agent.store.async_store import THREADS, AsyncStore
 from agent.store.bucket_pages import END
 
-STEP_COST = 3_000  # of one thread, about 30 ms; see `CombinedScan`
+STEP_COST = 5_000  # of one thread, about 50 ms; see `CombinedScan`
 WAIT_S = 0.01  # per turn of the projector, and so the longest delay of live ranks
 
 

@@ -55,6 +55,8 @@ class KeptRanges:
 
     async def update(self) -> None:
         """Remove the ranges that are no longer read, and start to compute requested ones."""
+        if not (self._read_s or self._windows.ranges):
+            return
         windows, change = self._windows, Change()
         while self._forget_oldest(KEEP_S):
             pass

@@ -174,7 +174,7 @@ def test_discount_leaves_a_correction_without_a_baseline_its_score():
     a.take(*old_rows("correction without a baseline", "a"))
     assert adjustment_in(a.of_kind(Kind.ADJUSTMENT)[0].value).baseline is None
     (outcome,) = a.must(discount_of(a, "b"), now_ms=NOW_MS + 10)
-    assert (outcome.amounts, outcome.corrected, score(a), sliding(a)) == ({}, ["all"], 70, 50)
+    assert (outcome.amounts, outcome.corrected, score(a), sliding(a)) == ({}, ["all"], 70, 70)
     meet(*agents)
     check_equal(agents)
 

@@ -7,12 +7,17 @@ from datetime import date, timedelta
 
 import pytest
 
+from agent.crdt.member_status import Status
+from agent.crdt.slot import Kind, slot_of_one
+from agent.crdt.space import RING_SPACE
 from agent.projection import background_scan, ranges
 from agent.projection.background_scan import BackgroundScan
 from agent.region import range_reads
+from agent.replica.features import BUCKETS, FEATURES
+from agent.replica.membership import pack_agent
 from agent.store.manual_clock import ManualClock
 from tests.integration.api.test_api_auth import TOKENS
-from tests.integration.fixtures.api_rig import page, running_api
+from tests.integration.fixtures.api_rig import merge, page, row_of, running_api
 from tests.oracles.scores import score_of
 from tests.waiting import eventually
 
@@ -190,6 +195,27 @@ async def test_a_removal_covers_the_days_of_a_board_without_a_day_window(api):
     assert removed["previous"] == {"all": 8, day(1): 1, day(2): 7, day(3): None}
     await send(api, "PUT", f"boards/b/entries/ann?window={day(1)}", score=100, reason="r")
     assert await scores(api, "last:7d") == await scores(api, THREE_DAYS) == {"ann": 99, "cy": 6}
+
+
+async def test_buckets_take_no_corrections_while_an_agent_would_misread_them(api):
+    await three_days(api, {"name": "all"}, {"name": "last:7d"})
+    record = pack_agent("us", "http://127.0.0.1:2", features=FEATURES - {BUCKETS})
+    value = 1, int(Status.ACTIVE), record
+    await merge(api, [row_of(RING_SPACE, b"us-1", slot_of_one(Kind.AGENT), value, 1)])
+    assert (await send(api, "DELETE", "boards/b/entries/bob"))["score"] == {"all": None}
+    response = await api.call("DELETE", "/v1/boards/b/entries/bob?window=day")
+    assert response.code == "feature_unsupported"
+
+
+async def test_names_with_control_characters_stay_whole(api):
+    await api.define("b", rule="sum", windows=[DAYS])
+    names = ["a\x1fb", "é", "a"]
+    for number in (1, 2):
+        await go_to(api, number)
+        for name in names:
+            await play(api, name, add=number)
+    await api.async_store.flush()
+    assert await scores(api, THREE_DAYS) == dict.fromkeys(names, 3)
 
 
 async def test_moderation_shows_before_the_next_refresh(api):

@@ -111,19 +111,20 @@ async def test_sum_keeps_results_before_and_after_the_interval(game):
     await game.rewind("xp", start, "--to", end, "--dry-run", "--affected", affected)
     rows = [tuple(json.loads(line).values()) for line in affected.read_text().splitlines()]
     changes = [("ann", 42, 1_000_042), ("b\x1b[2Jot", None, 500), ("banned", 1, 10)]
-    assert sorted(rows) == [(window, "open", *row) for window in ("all", DAY) for row in changes]
+    windows = ("all", DAY, "hour:" + at()[:13])  # the last is the bucket of the sliding window
+    assert sorted(rows) == [(window, "open", *row) for window in windows for row in changes]
     summary = await game.rewind("xp", start, "--to", end)
     assert counts(summary) == {"rewound": 2, "removed": 1, "erased": 1}
-    assert [(each["window"], each["reason"]) for each in summary["skipped"]] == [
-        ("last:1h", "sliding")
-    ]
+    assert summary["skipped"] == []
     assert counts(await game.rewind("xp", start, "--to", end)) == {
         "already_rewound": 3,
         "erased": 1,
     }
     await game.holds({"xp": {window: {"ann": 50, "bob": 8} for window in ("all", DAY)}})
     await game.cli.says("unban", "banned", "--board", "xp")
-    await game.holds({"xp": {"all": {"ann": 50, "bob": 8, "banned": 1}}})
+    await game.play("xp", {"ann": 5})  # a good result of the interval, sent again
+    scores = {"ann": 55, "bob": 8, "banned": 1}
+    await game.holds({"xp": dict.fromkeys(("all", "last:1h", f"{DAY}..2026-12-01"), scores)})
 
 
 @pytest.mark.parametrize("rule", ["best", "latest"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import AsyncExitStack
+from functools import partial
 
 import aiohttp
 from tallyring.redis import AsyncReader
@@ -53,6 +54,24 @@ async def isolated_write_shows_as_lag(session, ring, redis_link):
         assert response.status == 200
 
 
+async def both_serve_ranges(session, ring):
+    """Each agent is the first to read a range, which only one of them can compute."""
+    first, year = ring["eu-1"], time.gmtime().tm_year
+    definition = {"rule": "sum", "windows": [{"name": "year"}]}
+    await send(session, first, "PUT", "/v1/boards/years", definition)
+    entry = {"member": "m", "add": 7}
+    await send(session, first, "POST", "/v1/boards/years/entries", entry)
+    for years, name in enumerate(("eu-1", "eu-2"), 1):
+        await eventually(partial(has_entry, session, ring[name]))
+        path = f"/v1/boards/years/entries/m?window=year:{year}..{year + years}"
+        assert (await send(session, ring[name], "GET", path))["score"] == 7
+
+
+async def has_entry(session, agent):
+    async with session.get(f"{agent.url}/v1/boards/years/entries/m") as response:
+        return response.ok
+
+
 async def test_two_agents_of_one_region_and_one_of_another(
     session: aiohttp.ClientSession,
 ) -> None:
@@ -77,6 +96,7 @@ async def test_two_agents_of_one_region_and_one_of_another(
             return sorted(values) == [0.0, 1.0]
 
         await eventually(one_projects)
+        await both_serve_ranges(session, ring)
         for agent in ring.agents.values():
             answer = await send(session, agent, "GET", "/v1/counters/x")
             assert set(answer["as_of"]) == {"us", "eu"}

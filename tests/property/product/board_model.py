@@ -201,7 +201,10 @@ class Board:
             table = self.buckets.get(day) if slides or self.has_only_buckets else shown
             is_barred = shown and member in shown.disqualified and not with_disqualified
             if table and member in table.scores and not is_barred:
-                scores.append(table.scores[member])
+                score, in_day = table.scores[member], shown and shown.scores.get(member)
+                # On `latest`, a guest's score in a closed day never replaces the one that it shows.
+                is_kept = self.definition.rule == "latest" and score and in_day
+                scores.append(in_day if is_kept else score)
         return scores
 
     def combined_rows(self, days, *, slides=False):
