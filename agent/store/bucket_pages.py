@@ -23,11 +23,13 @@ LOOKUP_CELLS = 8  # looking up one member costs about as much as scanning this m
 
 # Text is twice as fast as a blob. If a name contains it, its page is read row by row.
 _SEPARATOR = "\x1f"
+# A corrupt blob of digits would read as a number. Blobs sort after all other values.
+_NUMBERS = "major < x'' AND minor < x''"
 _PLAIN_MAJORS = {
-    None: "CASE WHEN body <> x'' THEN 'null' WHEN slot < x'2c' THEN major"
+    None: f"CASE WHEN NOT (body = x'' AND {_NUMBERS}) THEN 'null' WHEN slot < x'2c' THEN major"
     " WHEN slot < x'2e' THEN -major ELSE 'null' END",
-    Kind.BEST: "iif(slot = x'4d', major, 'null')",
-    Kind.LATEST: "iif(slot = x'4c', major, 'null')",
+    Kind.BEST: f"iif(slot = x'4d' AND body >= x'' AND {_NUMBERS}, major, 'null')",
+    Kind.LATEST: f"iif(slot = x'4c' AND body >= x'' AND {_NUMBERS}, major, 'null')",
 }
 """By a rule's register, or None for counters: SQL for a plain cell's number, and else `null`."""
 _GROUP_KINDS = ", ".join(

@@ -88,10 +88,16 @@ type Readable<Now, Then> = 0 extends 1 & (Now | Then) ? true
 """
 # Private members make two builds of `Tally` incomparable, and the others need type arguments.
 NOT_COMPARED = {"Tally", "ReadResults", "WithIds"}
+# The fields whose removal has an upgrade step in the changelog.
+REMOVED = {"Corrected": "skipped"}
 
 
 def module_of(tree):
     return str(tree / INDEX).replace(".d.ts", ".js")
+
+
+def old_type(name):
+    return f'Omit<Then.{name}, "{REMOVED[name]}">' if name in REMOVED else f"Then.{name}"
 
 
 def reads_of_exported_types(tree):
@@ -105,7 +111,7 @@ def reads_of_exported_types(tree):
             f'import type * as Now from "{module_of(ROOT)}";',
             READABLE,
             *(
-                f"const reads{name}: Readable<Now.{name}, Then.{name}> = true;"
+                f"const reads{name}: Readable<Now.{name}, {old_type(name)}> = true;"
                 for name in sorted(names)
             ),
         ]

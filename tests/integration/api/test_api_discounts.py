@@ -50,7 +50,7 @@ async def test_a_discount_and_a_concurrent_correction_subtract_once(shards, sess
         ring.heal()
 
         for agent in (eu, us):
-            await expect(agent, "last:7d", dict.fromkeys(MEMBERS, 50))
+            await expect(agent, "last:7d", dict.fromkeys(MEMBERS[1:], 50))  # only `all` was set
             await expect(agent, "all", dict.fromkeys(MEMBERS[1:], 70))
             explained = await call(agent, "GET", "explain/cup/bob?window=all")
             assert sum(part["amount"] for part in explained["parts"]) == 70

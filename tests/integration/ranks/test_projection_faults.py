@@ -96,7 +96,7 @@ async def test_one_of_many_boards_is_found_too(agent: Rig) -> None:
 
 
 @pytest.mark.parametrize("followed", [False, True])
-@pytest.mark.parametrize("damage", ["major = 'x'", "minor = x'31'", "body = 1"])
+@pytest.mark.parametrize("damage", ["major = 'x'", "major = x'31'", "minor = x'31'", "body = 1"])
 async def test_a_damaged_value_is_left_out(agent: Rig, damage: str, *, followed: bool) -> None:
     last = (WindowSpec("all"), WindowSpec("last:24h"))
     agent.define("sum", rule="sum", windows=last)
@@ -119,7 +119,8 @@ async def test_a_damaged_value_is_left_out(agent: Rig, damage: str, *, followed:
     async with agent.projecting():
         for board in ("sum", "kept", "best", "latest"):
             await agent.serving({"bob": 5}, board)
-        await agent.serving({"bob": 5}, "best", "last:24h")
+        for board in ("sum", "best"):
+            await agent.serving({"bob": 5}, board, "last:24h")
         await agent.serving({"ann": 5, "bob": 5}, "trend")
 
 
