@@ -31,7 +31,9 @@ export function Review({ view, hash, stamp, changed, reloadBoard, openJumps, ope
   const loadReview = async () => (await listReviews(view.board)).find((row) => row.hash === hash) ?? {};
   const { data: review, problem: reviewProblem } = usePolled(loadReview, reviewEveryMs, `${path} ${stamp} ${page?.needs_revision}`);
   const [confirming, setConfirming] = useState(null); // the hash to approve
+  const [attempted, setAttempted] = useState(null); // the hash of the last approval
   const approve = useChange(async () => {
+    setAttempted(confirming);
     try {
       await call("POST", `${path}/approve`, { hash: confirming });
     } finally {
@@ -46,6 +48,8 @@ export function Review({ view, hash, stamp, changed, reloadBoard, openJumps, ope
   const open = jumps.data?.filter((row) => !row.banned).length;
   const flagged = winners.rows?.filter(isFlagged).length;
   const needsRevision = review?.needs_revision ?? page?.needs_revision;
+  // A rejection is true only of the version that it was for, and until that is released.
+  const rejection = page?.held && page.certificate.hash === attempted && !page.pending ? approve.problem : null;
   const approval = (kind) => openRevision && (confirming === hash
     ? html`<button key="cancel" class="quiet" onClick=${() => setConfirming(null)}>Cancel</button>
       <button key="confirm" class="danger" aria-busy=${approve.busy} disabled=${approve.busy}
@@ -71,7 +75,7 @@ export function Review({ view, hash, stamp, changed, reloadBoard, openJumps, ope
     ${page && html`<p class="note"><${State} page=${{ ...review, ...page, needs_revision: needsRevision }} noun=${view.noun} /></p>`}
     ${winners.rows && html`<${Winners} rows=${winners.rows} />`}
     ${actions && html`<div class="buttons">${actions}</div>`}
-    <${ProblemBox} problem=${approve.problem ?? (page?.held && (reviewProblem ?? winners.problem ?? jumps.problem))} />
+    <${ProblemBox} problem=${rejection ?? (page?.held && (reviewProblem ?? winners.problem ?? jumps.problem))} />
     ${!page && problem && html`<p class="note">The state of the review is unknown.</p>`}
     ${openRevision && page?.history.length > 0 && html`<${Excluded} view=${view} stamp=${stamp}
       reinstated=${() => { changed(); openRevision(); }} />`}

@@ -35,7 +35,7 @@ def rescored_disqualifications(
     """What to commit before a member's tombstone, which hides its scores from dry runs at once.
 
     Args:
-        totals: by window, its score after retractions and discounts, if it has any there.
+        totals: by window, its score if it has a correction, retraction or discount there.
     """
     return [
         SetBan(alias_of(row), scope, None, "", "erasure")

@@ -21,7 +21,7 @@ from agent.finals.drafting import Draft, drafted
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.making import ListMaker
 from agent.finals.merging import DryRun
-from agent.finals.removed import changes_prizes
+from agent.finals.removed import Effect, revision_effect
 from agent.finals.shard_calls import SHARD_SEATED
 from agent.region.shard_client import Shards
 from agent.scheduling.background_loop import BackgroundLoop, is_set_within
@@ -150,14 +150,12 @@ class Previews:
                 preview.ended.set()
         return KEPT_S if self._previews else None
 
-    async def changes_prizes(
+    async def revision_effect(
         self, board_window: BoardWindow, final: Final, only: set[bytes] | None
-    ) -> bool:
-        """Whether a revision would change a prize. Call it for one window at a time."""
-        compare_prizes = partial(changes_prizes, only=only)
-        return await self._dry_run(
-            board_window, final, "reviews", compare_prizes, current_rules=False
-        )
+    ) -> Effect:
+        """What a revision would change. Call it for one window at a time."""
+        find_effect = partial(revision_effect, only=only)
+        return await self._dry_run(board_window, final, "reviews", find_effect, current_rules=False)
 
     async def _dry_run(
         self,

@@ -6,6 +6,7 @@ A prize is a band or a promotion, and a winner is a member with one.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Iterator
+from enum import Enum, auto
 
 import msgspec
 
@@ -16,6 +17,14 @@ from agent.entry import ERASED_ACTOR
 from agent.finals.comparison import Result, paired
 from agent.finals.drafting import Draft, drafted
 from agent.store.lists.list_file import ListReader, Paced
+
+
+class Effect(Enum):
+    """The most that a revision would change. SCORES includes members that enter or leave."""
+
+    NOTHING = auto()
+    SCORES = auto()
+    PRIZES = auto()
 
 
 def scope_of(space: bytes) -> str:
@@ -55,14 +64,14 @@ def has_removed_winner(
     return False
 
 
-def changes_prizes(
+def revision_effect(
     draft: Draft,
     expired: Collection[bytes],
     shards: Iterable[Iterable[Ranked]],
     pace: Paced,
     only: Container[bytes] | None = None,
-) -> bool:
-    """Whether a revision would change a prize. Erasures and bans of other members do not count.
+) -> Effect:
+    """What a revision would change. Erasures, and bans of members without a prize, do not count.
 
     Args:
         expired: the members whom an expired ban keeps out.
@@ -71,7 +80,7 @@ def changes_prizes(
     base, composite = draft.base, draft.board_window.encoding.exact().composite
     assert base is not None
     if has_removed_winner(base, lambda member: draft.hides(member) or member in expired, pace):
-        return True
+        return Effect.PRIZES
 
     def certified() -> Iterator[Ranked]:
         for row in base.rows():
@@ -88,8 +97,11 @@ def changes_prizes(
         shards = [listed, *((each for each in shard if each[2] in only) for shard in shards)]
     revision = draft._replace(hides=hides)
     before, after = drafted(revision, [certified()], pace), drafted(revision, shards, pace)
+    effect = Effect.NOTHING
     with paired(before, after, pace) as (members, _):
-        return any(
-            (was.prizes() if was else {}) != (now.prizes() if now else {})
-            for _, was, now in members
-        )
+        for _, was, now in members:
+            if (was.prizes() if was else {}) != (now.prizes() if now else {}):
+                return Effect.PRIZES
+            if was is None or now is None or was.score != now.score:
+                effect = Effect.SCORES
+    return effect

@@ -59,7 +59,7 @@ class ReviewLoop:
     ) -> None:
         self._host, self._shards, self._lists = host, shards, lists
         self.state, self.read = host.state, host.read
-        self.changes_prizes, self.expired_bans = previews.changes_prizes, expired_bans.find
+        self.revision_effect, self.expired_bans = previews.revision_effect, expired_bans.find
         self._approving: TTLCache[bytes, int] = TTLCache(APPROVALS_MAX, RETRY_S)
         self._rests_until_s: dict[bytes, float] = {}
         self._turn_ended = asyncio.Event()

@@ -1,7 +1,7 @@
 """Ends timed reviews: releases a window, or starts one revision and approves that in advance.
 
-Invariant: the released version has every act before the deadline that changes a prize, except
-those known only to agents that `certify_after` leaves out.
+Invariant: the released version has every correction before the deadline, and every other act that
+changes a prize, except those known only to agents that `certify_after` leaves out.
 
 1. Every shard has heard from every other agent since the deadline.
 2. The check has the inputs that the shards reported then, or later ones.

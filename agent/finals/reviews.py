@@ -1,7 +1,8 @@
-"""Decides what blocks the release of a held window: whether a revision would change a prize.
+"""Decides what blocks the release of a held window.
 
-A dry run decides that once. Later bans are looked up in the list, so that a stream of them does
-not repeat it. It is repeated after a change of the scores, or when a member may re-enter.
+Its list is outdated if a revision would change a prize, or the score of a corrected member. A dry
+run decides that once. Later bans are looked up in the list, so that a stream of them does not
+repeat it. It is repeated after a change of the scores, and when a ban is lifted.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from agent.crdt.space import BANS_SPACE
 from agent.entry import ERASED_ACTOR
 from agent.errors import Unavailable
 from agent.finals.expired_bans import banned_among
-from agent.finals.removed import has_prize, offers_prizes, scope_of
+from agent.finals.removed import Effect, has_prize, offers_prizes, scope_of
 from agent.finals.shard_calls import Moderated, Progress
 from agent.finals.steps import gets_final, is_undecided
 from agent.finals.unrevisable import may_be_outdated
@@ -42,12 +43,12 @@ class Review(NamedTuple):
 
 
 class _DryRun(NamedTuple):
-    """`removals` only matter if it `changes_prizes`: one may have undone the change."""
+    """`removals` only matter if the list `is_outdated`: one may have undone the change."""
 
     inputs: object
     removals: object
     number: int
-    changes_prizes: bool
+    is_outdated: bool
 
 
 @dataclass(slots=True)
@@ -79,12 +80,15 @@ class _Check:
     def take(
         self, changed: Mapping[bytes, int], banned: Collection[bytes], wins: Mapping[bytes, bool]
     ) -> None:
-        """Record a lookup, unless a concurrent one has. `wins` has the members with a row."""
+        """Record a lookup, unless a concurrent one has. `wins` has the members with a row.
+
+        A member whose ban was lifted may enter, or have a changed score that the ban has hidden.
+        """
         for member in changed.keys() & self.changed_bans.keys():
             self.banned_winners.discard(member)
             if member in banned and wins.get(member):
                 self.banned_winners.add(member)
-            self.doubts += member not in banned and member not in wins
+            self.doubts += member not in banned
             if self.changed_bans[member] == changed[member]:
                 del self.changed_bans[member]
 
@@ -106,10 +110,10 @@ class Host(Protocol):
     async def expired_bans(self, space: bytes, final: Final) -> Collection[bytes]:
         """Call `ExpiredBans.find`."""
 
-    async def changes_prizes(
+    async def revision_effect(
         self, board_window: BoardWindow, final: Final, only: set[bytes] | None
-    ) -> bool:
-        """Call `removed.changes_prizes` with the members of all shards."""
+    ) -> Effect:
+        """Call `removed.revision_effect` with the members of all shards."""
 
     async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
         """Call `unrevisable.moderated_after` in a shard."""
@@ -172,16 +176,14 @@ class Reviews:
         lists_disqualified, has_prizes = facts or (False, True)
         if not final.is_held:
             return Review(lists_disqualified)
-        # Without prizes, the game may pay any row.
-        is_current, is_outdated = facts is not None, lists_disqualified
-        is_evident = lists_disqualified and not has_prizes
-        if has_prizes:
-            is_current = is_outdated = False
-            check = self._checks.get(space)
-            if check and check.stored == stored and await self._look_up_bans(check, final):
-                is_current = facts is not None and self._is_current(check, shards, since)
-                is_evident = bool(check.banned_winners)
-                is_outdated = is_evident or bool(check.dry_run and check.dry_run.changes_prizes)
+        is_current = is_outdated = False
+        is_evident = lists_disqualified and not has_prizes  # the game may then pay any row
+        check = self._checks.get(space)
+        if check and check.stored == stored and await self._look_up_bans(check, final):
+            is_current = facts is not None and self._is_current(check, shards, since)
+            is_evident = is_evident or bool(check.banned_winners)
+            is_outdated = bool(check.dry_run and check.dry_run.is_outdated)
+        is_outdated = is_outdated or is_evident
         blockers: dict[Blocker, bool] = {
             "unrevisable": not is_revisable and (is_outdated or final.conflict),
             "revising": is_undecided(space, final, state),
@@ -200,7 +202,7 @@ class Reviews:
         if (await self.review(space, final, shards)).blocked_by == "unchecked" and shards:
             self.dry_runs += 1
             terms = *self._inputs(check, shards), self.dry_runs
-            check.dry_run = _DryRun(*terms, await self._changes_prizes(space, final, len(shards)))
+            check.dry_run = _DryRun(*terms, await self._is_outdated(space, final, len(shards)))
 
     async def _look_up_bans(self, check: _Check, final: Final) -> bool:
         """Decide the changed bans by the list; false if that cannot be read."""
@@ -228,24 +230,43 @@ class Reviews:
         if (last := check.dry_run) is None:
             return False
         inputs, removals = self._inputs(check, shards)
-        is_same = last.inputs == inputs and (not last.changes_prizes or last.removals == removals)
+        is_same = last.inputs == inputs and (not last.is_outdated or last.removals == removals)
         return is_same or (since is not None and last.number > since)
 
-    async def _changes_prizes(self, space: bytes, final: Final, shards: int) -> bool:
-        host, pages = self._host, list[Moderated]()
-        board_window = (
-            host.state().catalog.window_of(space) if gets_final(space, host.state()) else None
-        )
-        if board_window and not final.excluded:
-            return await host.changes_prizes(board_window, final, None)
+    async def _is_outdated(self, space: bytes, final: Final, shards: int) -> bool:
+        """The first dry run decides most windows. The others need to know who was moderated."""
+        host, state = self._host, self._host.state()
+        board_window = state.catalog.window_of(space) if gets_final(space, state) else None
+        if board_window is None:
+            return await self._may_be_outdated(space, final, await self._moderated(space, shards))
+        pages, moderated = None, None
+        if final.excluded:  # the late entries of excluded agents are no moderator's act
+            pages = await self._moderated(space, shards)
+            acts = (each for its in pages for each in (its.totals, its.reinstated, its.corrected))
+            moderated = set[bytes]().union(*acts)
+        effect = await host.revision_effect(board_window, final, moderated)
+        if effect is not Effect.SCORES:
+            return effect is Effect.PRIZES
+        if pages is None:
+            pages = await self._moderated(space, shards)
+        corrected = {member for page in pages for member in page.corrected}
+        if not corrected:
+            return False
+        return await host.revision_effect(board_window, final, corrected) is not Effect.NOTHING
+
+    async def _moderated(self, space: bytes, shards: int) -> list[Moderated]:
+        pages = list[Moderated]()
         for shard in range(shards):
             after: bytes | None = b""
             while after is not None:
-                pages.append(await host.moderated(shard, space, after))
+                pages.append(await self._host.moderated(shard, space, after))
                 after = pages[-1].last
-        if board_window:  # the late entries of excluded agents are no moderator's act
-            acts = (each for its in pages for each in (its.totals, its.reinstated, its.corrected))
-            return await host.changes_prizes(board_window, final, set[bytes]().union(*acts))
+        return pages
+
+    async def _may_be_outdated(
+        self, space: bytes, final: Final, pages: Sequence[Moderated]
+    ) -> bool:
+        host = self._host
         bans, expired = host.state().bans, await host.expired_bans(space, final)
         check = partial(may_be_outdated, space=space, bans=bans, expired=expired, pages=pages)
         if (is_outdated := await host.read_list(_list_of(space, final), check)) is None:

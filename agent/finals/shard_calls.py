@@ -110,7 +110,7 @@ class Progress(NamedTuple):
 class Moderated(NamedTuple):
     """A page of a window's members; see unrevisable.py.
 
-    totals: of those with a retraction or discount; None if no result remains.
+    totals: the scores of those with a correction, retraction or discount; None for no score.
     last: the member to continue after; None at the end.
     """
 

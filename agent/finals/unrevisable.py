@@ -9,11 +9,11 @@ from collections.abc import Collection, Iterable, Sequence
 
 from agent.boards.bans import Bans, ban_key, ban_of, scopes_over
 from agent.boards.rules.base import Slots
-from agent.crdt.adjustment import ADJUSTMENT_KINDS
+from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.discount import DISCOUNT_PREFIX
 from agent.crdt.slot import Kind
-from agent.crdt.total import NEVER_MS
-from agent.finals.removed import has_removed_winner, scope_of
+from agent.crdt.total import NEVER_MS, ranks_at_zero
+from agent.finals.removed import has_removed_winner, offers_prizes, scope_of
 from agent.finals.shard_calls import Moderated
 from agent.projection.expected import intact_after
 from agent.store.lists.list_file import ListReader, unpaced
@@ -26,15 +26,32 @@ _RESCORING_SLOTS = bytes([Kind.RETRACTION]), DISCOUNT_PREFIX
 def rescored(
     snapshot: Snapshot, space: bytes, members: Iterable[tuple[bytes, Slots]]
 ) -> dict[bytes, int | None]:
-    """The scores of the members with a retraction or discount; None if no result remains."""
-    totals = snapshot.totals_of(
-        (space, member)
-        for member, cells in members
-        if any(slot.startswith(_RESCORING_SLOTS) for slot, _ in cells)
-    )
-    return {
-        key[1]: None if its.reached_ms == NEVER_MS else its.score for key, its in totals.items()
-    }
+    """The scores of the members with a correction, retraction or discount; None for no score."""
+    board_window = snapshot.state.catalog.window_of(space)
+    scores: dict[bytes, int | None] = {}
+    with_totals = []
+    for member, cells in members:
+        correction = _correction_in(cells)
+        if correction and board_window:
+            standing = board_window.board.scoring.standing_of(cells)
+            scores[member] = standing.score if standing else None
+        elif correction and OVERLAY_SLOT in dict(cells):
+            scores[member] = correction.target  # without the rule, later entries cannot be read
+        elif correction or any(slot.startswith(_RESCORING_SLOTS) for slot, _ in cells):
+            with_totals.append((space, member))
+    for (_, member), total in snapshot.totals_of(with_totals).items():
+        has_score = total.reached_ms != NEVER_MS and (total.score or ranks_at_zero(total))
+        scores[member] = total.score if has_score else None
+    return scores
+
+
+def _correction_in(cells: Slots) -> Adjustment | None:
+    """A member's set score, removal or rewind. Imports and merges use the same cell."""
+    for slot, value in cells:
+        adjustment = adjustment_in(value) if slot in (ADJUSTMENT_SLOT, OVERLAY_SLOT) else None
+        if adjustment and adjustment.is_correction and not adjustment.is_merge:
+            return adjustment
+    return None
 
 
 def moderated_after(snapshot: Snapshot, space: bytes, after: bytes) -> Moderated:
@@ -45,7 +62,7 @@ def moderated_after(snapshot: Snapshot, space: bytes, after: bytes) -> Moderated
     return Moderated(
         rescored(snapshot, space, page),
         [member for member, ban in bans if not ban.on and not ban.is_expiry],
-        [member for member, its in page if any(slot[0] in ADJUSTMENT_KINDS for slot, _ in its)],
+        [member for member, its in page if _correction_in(its)],
         page[-1][0] if page else None,
     )
 
@@ -57,15 +74,23 @@ def may_be_outdated(
     expired: Collection[bytes],
     pages: Sequence[Moderated],
 ) -> bool:
-    """Whether a list misses a retraction, discount or reinstatement, or has a banned winner."""
+    """Whether a list misses a moderator's act, or has a banned winner.
+
+    If it offers no prizes, only corrections count.
+    """
     scope = scope_of(space)
 
     def is_banned(member: bytes) -> bool:
         return bans.hides(member, scope) or member in expired
 
+    has_prizes = offers_prizes(reader)
     for page in pages:
-        if any(row.score != page.totals[member] for member, row in reader.find_all(page.totals)):
-            return True
-        if any(not is_banned(each) and not reader.find(each) for each in page.reinstated):
+        listed = {member: row.score for member, row in reader.find_all(page.totals)}
+        for member in page.totals if has_prizes else page.corrected:
+            if member in listed and listed[member] != page.totals[member]:
+                return True
+        entering = [member for member in page.corrected if page.totals.get(member) is not None]
+        entering += page.reinstated if has_prizes else []
+        if any(not is_banned(member) and not reader.find(member) for member in entering):
             return True
     return bool(bans or expired) and has_removed_winner(reader, is_banned, unpaced)

@@ -20,6 +20,9 @@ EXACT_TIES = "exact_ties"
 BUCKETS = "buckets"
 """The agent reads corrections in the buckets of sliding windows, and unlikes in any bucket."""
 
+REPAIRS = "repairs"
+"""The agent releases no held window that has a corrected score, until it is revised."""
+
 OLDEST_PEER = "0.10.0"
 OLDEST_PEER_FEATURE = "undo"
 """The oldest release that can share a ring with this one, and a name that it introduced."""
@@ -35,5 +38,5 @@ _REQUIRED_BY_OLDEST_PEER = (
 # fmt: on
 
 FEATURES = frozenset(
-    {BUCKETS, EXACT_TIES, KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, *_REQUIRED_BY_OLDEST_PEER}
-)
+    {BUCKETS, EXACT_TIES, KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, REPAIRS}
+).union(_REQUIRED_BY_OLDEST_PEER)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Standing
@@ -28,6 +28,7 @@ from agent.region.consistency import AsOf
 from agent.replica.corrections import Correct, adjustable_board
 from agent.replica.operation import Corrected
 from agent.service.dispatch import Context, Request, action
+from agent.service.finals.held import held_space
 
 
 class ScoreCorrection(msgspec.Struct, forbid_unknown_fields=True):
@@ -60,6 +61,8 @@ class CorrectionAnswer(msgspec.Struct):
     """The member's score per window before (`previous`) and after a correction; null for none.
 
     `changed` is false if this correction or a later one was already known.
+    `held` is present and true if the window is held for review. Its final standings then get the
+    new score only with a revision.
     """
 
     board: str
@@ -71,6 +74,7 @@ class CorrectionAnswer(msgspec.Struct):
     position: str
     as_of: AsOf
     max_lag_ms: int | None
+    held: bool | UnsetType = UNSET
 
 
 class CorrectionRequest(Request, kw_only=True):
@@ -94,7 +98,7 @@ class RemoveScore(CorrectionRequest):
 async def remove_score(context: Context, request: RemoveScore) -> CorrectionAnswer:
     """Remove a member's score from a `sum`, `best` or `latest` board. Later entries count again.
 
-    On a grow-only board this requires the `admin` scope.
+    On a grow-only board, or in a window that is held for review, this requires the `admin` scope.
     """
     board = context.services.queue.state.catalog.board(request.board)
     if board.scoring.settings.grow_only and "admin" not in context.caller.scopes:
@@ -113,7 +117,8 @@ class SetScore(CorrectionRequest):
 async def set_score(context: Context, request: SetScore) -> CorrectionAnswer:
     """Set a member's score in one window of a `sum`, `best` or `latest` board.
 
-    `window` is required if the board has several, not counting sliding windows.
+    `window` is required if the board has several, not counting sliding windows. It must be open,
+    or held for review.
     """
     board = adjustable_board(context.services.queue.state, request.board)
     names = [counted.series.name for counted in board.counted if counted.shown]
@@ -138,13 +143,26 @@ async def correct(
     """Set the score of `entry`, or remove the member's if it has none, in the member's shard."""
     services = context.services
     board = services.queue.state.catalog.board(request.board)
-    at_ms, key = _order(entry, services.board_now_ms())
+    now_ms = services.board_now_ms()
+    at_ms, key = _order(entry, now_ms)
     if reason:
         name_bytes(reason, "reason")
     member, window = name_bytes(entry.member), request.window
-    by = context.caller.name
+    held = None
+    if window is not None:
+        held = await held_space(context, board, window, now_ms if at_ms is None else at_ms)
     correction = Correct(
-        board.name, member, entry.score, window, at_ms, key, reason, by, request.preview, data
+        board.name,
+        member,
+        entry.score,
+        window,
+        at_ms,
+        key,
+        reason,
+        by=context.caller.name,
+        preview=request.preview,
+        data=data,
+        held_space=held,
     )
     receipt = await services.queue.submit(correction)
     outcome = receipt.answer
@@ -158,6 +176,7 @@ async def correct(
         score=_scores(board, outcome.current),
         position=services.position(receipt.state),
         **services.freshness.of(receipt.state)._asdict(),
+        held=UNSET if held is None else True,
     )
 
 

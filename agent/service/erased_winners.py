@@ -1,8 +1,9 @@
 """Before an erasure, disqualifies a member whose score was moderated in a window under review.
 
-A retraction or discount that lowers a certified score keeps the window from being released until
-it is revised. The erasure deletes that evidence, so the window could then be released with the old
-prizes. A disqualification of the member's row survives the erasure, because it stores no name.
+A correction, retraction or discount that changes a certified score keeps the window from being
+released until it is revised. The erasure deletes that evidence, so the window could then be
+released with the old prizes. A disqualification of the member's row survives the erasure, because
+it stores no name.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ async def disqualify_rescored_rows(services: Services, member: bytes) -> None:
 async def _rescored_totals(
     services: Services, request: tuple[bytes, list[bytes]]
 ) -> dict[bytes, int | None]:
-    """By window, the member's score after retractions and discounts; None if no result remains."""
+    """By window, the member's score if a moderator has changed it; None for no score."""
     member, spaces = request
 
     def read(snapshot: Snapshot) -> dict[bytes, int | None]:

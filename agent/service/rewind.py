@@ -21,6 +21,7 @@ from agent.replica.corrections import adjustable_board, retained_buckets
 from agent.replica.operation import Rewound
 from agent.replica.rewind import Rewind
 from agent.service.dispatch import Context, Request, action
+from agent.service.finals.held import held_space
 from agent.shards import ring_name
 
 PAGE_CELLS = 2_000
@@ -195,7 +196,7 @@ class RewindScores(Request):
 async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer:
     """Remove an interval from members' scores through corrections, for `tallyring board rewind`.
 
-    The request is safe to repeat in any region.
+    The window must be open, or held for review. The request is safe to repeat in any region.
     """
     services, batch = context.services, request.batch
     board, now_ms = adjustable_board(services.queue.state, request.board), services.board_now_ms()
@@ -214,10 +215,18 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
     interval = Interval(
         batch.from_ms, batch.from_ms, batch.to_ms, batch.open_ended, batch.unapplied_ms
     )
-    by = context.caller.name
-    receipt = await services.queue.submit(
-        Rewind(board.name, window, batch.space, interval, members, by, request.dry_run, batch.last)
+    rewind = Rewind(
+        board.name,
+        window,
+        batch.space,
+        interval,
+        members,
+        by=context.caller.name,
+        dry_run=request.dry_run,
+        is_last=batch.last,
+        held_space=await held_space(context, board, window, now_ms),
     )
+    receipt = await services.queue.submit(rewind)
     if batch.last:  # a backup counts the rewind as finished only if every shard has its record
         await services.policy.copied()
     outcome = receipt.answer

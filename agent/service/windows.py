@@ -33,13 +33,17 @@ Ids = Mapping[str, set[str]]
 
 
 class FinalOfWindow(msgspec.Struct):
-    """A summary of final standings. `certified_at` is when the first agent certified them."""
+    """A summary of final standings. `certified_at` is when the first agent certified them.
+
+    `held` is true while the window waits for its review. Its scores can then be corrected.
+    """
 
     version: int
     hash: str
     mode: Mode
     members: int
     certified_at: str
+    held: bool = False
 
 
 class WindowState(msgspec.Struct):
@@ -260,5 +264,7 @@ def _shown_final(shown: WindowState, final: Final) -> WindowState:
     if certificate is not None:
         answer = certificate_answer(final, certificate)
         first = min(answer.certified_at.values())  # all are of one form, so text sorts as time
-        shown.final = FinalOfWindow(answer.version, answer.hash, answer.mode, answer.members, first)
+        shown.final = FinalOfWindow(
+            answer.version, answer.hash, answer.mode, answer.members, first, final.is_held
+        )
     return shown

@@ -41,7 +41,7 @@ from agent.finals.drafting import draft_of, merged_list
 from agent.finals.expired_bans import expired_bans_in
 from agent.finals.parts import WindowShare, basis_of, part_of
 from agent.finals.progress import Progresses
-from agent.finals.removed import changes_prizes
+from agent.finals.removed import Effect, revision_effect
 from agent.finals.review_timer import ReviewTimer
 from agent.finals.reviews import Reviews, progress_of
 from agent.finals.shard_calls import BoardReport, LateCount, Moderated, PartQuery, Report
@@ -393,9 +393,9 @@ class Certifying:
         with lists.opened(database) as reader:
             return function(reader)
 
-    async def changes_prizes(
+    async def revision_effect(
         self, placed: BoardWindow, final: Final, only: set[bytes] | None
-    ) -> bool:
+    ) -> Effect:
         assert final.in_force is not None
         if not (database := self._disk.list_of(placed.space, final.in_force.hash)):
             raise Unavailable("busy", "the list is being fetched")
@@ -403,7 +403,7 @@ class Certifying:
         members = [sorted_shard(each._disk, placed, each.state())[1] for each in shards]
         with lists.opened(database) as base:
             draft = draft_of(placed, self.state(), base, current_rules=False)
-            return changes_prizes(
+            return revision_effect(
                 draft, self._kept_out(placed.space, final), members, unpaced, only
             )
 

@@ -48,7 +48,8 @@ class ReviewAnswer(msgspec.Struct):
     held: the feed omits it until it is released.
     release_at: when it is revised if necessary, and released without an approval; or null.
     needs_revision: it can still be revised, and has a disqualified member; or it is held, and a
-        moderator's act other than an erasure would change a band or a promotion in a revision.
+        revision would change a corrected score, or change a band or a promotion because of a
+        moderator's act other than an erasure.
     blocked_by: why a held window cannot be released now, or null. `unrevisable`: it may need a
         revision that is no longer possible, as after a reset. `unchecked`: its dry run is
         outdated, or a shard did not respond.

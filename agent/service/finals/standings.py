@@ -79,7 +79,7 @@ class FinalAnswer(msgspec.Struct):
     held: present and true while the window waits for its review. Pay no prizes yet.
     release_at: present if a held window is revised if necessary, and released, at that time.
     needs_revision: present and true if the current version has a disqualified member, or if it is
-        held and its last dry run changed a band or a promotion.
+        held and its last dry run changed a band, a promotion or a corrected score.
     """
 
     board: str

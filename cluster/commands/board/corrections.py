@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from typing import Any
 
 import click
@@ -78,6 +79,12 @@ def _path(board: str, member: str) -> str:
     return f"/v1/boards/{segment(board)}/entries/{segment(member)}"
 
 
+def revision_advice(board: str, window: str) -> str:
+    """The step that follows a change of scores in a held window."""
+    command = shlex.join(["tallyring", "certify", board, window, "--revise", "--dry-run"])
+    return f"it is held for review, and pays the new scores only after a revision: {command}"
+
+
 def _summary(answer: dict[str, Any]) -> str:
     title = f"{safe(answer['member'])} on {answer['board']}:"
     if not answer["changed"]:
@@ -87,4 +94,6 @@ def _summary(answer: dict[str, Any]) -> str:
         scores = (answer["previous"][window], score)
         texts = ("no score" if each is None else to_text(each) for each in scores)
         lines.append(f"  {window}: {' -> '.join(texts)}")
+        if answer.get("held"):
+            lines.append(f"  {revision_advice(answer['board'], window)}")
     return "\n".join(lines)

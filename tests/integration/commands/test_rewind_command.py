@@ -20,11 +20,13 @@ from agent.entry import time_ms
 from agent.limits import TIME_MS_MAX
 from agent.store.backup import opened, write_backup
 from cluster.commands.board.rewind.job import RewindJob
+from cluster.commands.board.rewind.windows import IS_FINAL
 from cluster.commands.common.terminal import CommandError
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import process_at
 from tests.integration.fixtures.regions_rig import SETTINGS, Regions, at, path
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 DAY = "day:2026-11-30"
@@ -302,8 +304,7 @@ async def test_closed_window_is_named_and_unchanged(game):
     ]
     ((window, remedy),) = [(each["window"], each["remedy"]) for each in summary["skipped"]]
     assert window == hour
-    assert f"tallyring disqualify hourly {hour} MEMBER" in remedy
-    assert f"tallyring certify hourly {hour} --revise" in remedy
+    assert "disqualify" not in remedy
     await game.holds({"hourly": {"all": {"ann": 42}, hour: {"ann": 1_042, "=bot": 5}}})
 
 
@@ -323,6 +324,34 @@ async def test_history_stays_and_undone_merges_are_reported(game):
     assert "1 guest" in text
     summary = await game.rewind("past", start, "--to", end)
     assert summary["merged_guests"] == 1
-    revised = {each["window"][-2:]: "--revise" in each["remedy"] for each in summary["skipped"]}
-    assert revised == {"15": True, "16": False}
+    remedies = {each["window"][-2:]: each["remedy"] for each in summary["skipped"]}
+    assert remedies.keys() == {"15", "16"}
+    assert remedies["16"] == IS_FINAL  # it was imported after its end, so it is never held
     await game.holds({"past": {"all": {"ann": 705, "guest": 1}}})
+
+
+@pytest.mark.parametrize(("rule", "field"), [("sum", "add"), ("best", "score")])
+async def test_held_window_is_rewound_and_then_revised(game, rule, field):
+    board, minutes = f"held-{rule}", 3_000 if rule == "sum" else 3_300
+    await game.advance(minutes=minutes)
+    await game.define(board, rule=rule, windows=[{"name": "hour"}], review="manual")
+    await game.play(board, {"ann": 100, "bob": 69}, field)
+    start = await game.backup()
+    await game.play(board, {"bob": 2_500, "bot": 5}, field)
+    end = await game.backup()
+    await game.advance(minutes=minutes + 75)
+
+    async def rows():
+        _, page = await game.ask("a", "GET", f"/v1/boards/{board}/windows/previous:hour/final")
+        return [row["member"] for row in page.get("entries", ())]
+
+    await eventually(rows, equals=["bob", "ann", "bot"])
+    text = await game.cli.says("board", "rewind", board, "--from", start, "--to", end, "--yes")
+    assert "rewound 2 members" in text
+    assert f"tallyring certify {board} hour:" in text
+    assert "needs a revision" in await game.cli.fails("approve", board, "previous:hour")
+    await game.cli.says("certify", board, "previous:hour", "--revise", "--reason", "a bug")
+    await eventually(rows, equals=["ann", "bob"])
+    await game.cli.says("approve", board, "previous:hour")
+    summary = await game.rewind(board, start, "--to", end)
+    assert [each["reason"] for each in summary["skipped"]] == ["certified"]

@@ -4,7 +4,7 @@ import asyncio
 from datetime import UTC, datetime
 
 import pytest
-from tallyring import WindowClosed
+from tallyring import KeyExpired
 
 from cluster.testing.ring import Ring
 from tests.integration.fixtures.command_rig import Cli
@@ -48,11 +48,11 @@ async def check_review(ring, game, guide, folder):
     assert [(await each.held_rows())[0].member for each in reviews.values()] == ["eve", "foxes"]
     await jobs["clans"].run()
     assert jobs["clans"].payments() == []
-    with pytest.raises(WindowClosed):
+    with pytest.raises(KeyExpired):
         game.add("clans", "foxes", -900_000, key="refund", at=ended)
 
-    for player in ("eve", "guest", "eve"):
-        guide["remove_cheater"](player, ["owls", "foxes"], "previous:week")
+    for points in (500_000, 900_000, 900_000):  # a mistake, its repair, and a repeat
+        guide["remove_cheaters"](["eve"], {"owls": 5, "foxes": points}, "previous:week")
     assert "revis" in await Cli().fails("approve", "clans", "previous:week", "--url", url)
     await Review(url).run(REVISE)
     for review in reviews.values():

@@ -11,6 +11,7 @@ import pytest
 from agent.boards.definition import Definition, check
 from agent.errors import Unavailable
 from agent.finals.parts import part_of
+from agent.finals.removed import Effect
 from agent.finals.shard_calls import Progress
 from agent.replica.board_changes import Define
 from agent.replica.moderation import SetBan
@@ -45,8 +46,8 @@ class SecondShard:
         changed = dict.fromkeys(spaces, self.lsn)
         return [Progress({**self.heard}, changed, (self.boots, self.erasures))]
 
-    async def changes_prizes(self, *_):
-        return self.is_outdated
+    async def revision_effect(self, *_):
+        return Effect.PRIZES if self.is_outdated else Effect.NOTHING
 
 
 @pytest.fixture
@@ -60,7 +61,7 @@ async def held_cup(folder, shard, definition=CUP):
     """Yields a ring that has certified and checked a held day, and the ring's first agent."""
     async with ring_of(folder) as ring:
         for agent in ring.agents.values():
-            agent.services.reviews.changes_prizes = shard.changes_prizes
+            agent.services.reviews.revision_effect = shard.revision_effect
         a = ring.agents["a"]
         await a.do(Define("cup", check(msgspec.convert(definition, Definition))))
         await a.do(scores(eve=9, ann=5))

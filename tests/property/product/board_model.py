@@ -56,6 +56,7 @@ class Table:
         self.released_at = {}  # by guest, when a merge last released its seats
         self.disqualified = set()
         self.finals = []
+        self.repaired = set()  # the members that were corrected or rewound while it was held
         self.is_imported = False  # it had ended when it received history, so it is not certified
 
     def score(self, member):
@@ -138,6 +139,32 @@ class Board:
         bucket = self.bucket(window.start) if window.name == "day" else None
         is_shown = window.name in self.definition.windows
         return [*([self.table(window)] if is_shown else []), *([bucket] if bucket else [])]
+
+    def held_windows(self):
+        finals = {each: self.table(each).finals for each in self.windows.values()}
+        return [window for window, its in finals.items() if its and its[-1].is_held]
+
+    def has_merge_after_close(self, window):
+        """Whether a merge has moved scores of a closed day in the sliding window alone.
+
+        A bucket does not keep those apart from its member's own, as a correction would need.
+        """
+        table, *buckets = self.changeable_tables(window)
+        return any(
+            len(score.moved) != len(table.score(member).moved)
+            for bucket in buckets
+            for member, score in bucket.scores.items()
+        )
+
+    def needs_repair(self, window):
+        """Whether a held window's list lacks a correction that a revision would include."""
+        table = self.table(window)
+        listed = {row.member: row.score for row in table.finals[-1].rows}
+        return any(
+            table.score(member).value() != listed.get(member)
+            for member in table.repaired
+            if not self.is_hidden(member, table)
+        )
 
     def all_tables(self):
         return [*self.tables.values(), *self.buckets.values()]

@@ -336,11 +336,16 @@ class Rewind(Step):
         backups = [model.backups.get(time) for time in (self.start, self.end)]
         require(all(each and identity in each.scores for each in backups))
         require(all(each.shards == model.shards[model.home] for each in backups))
+        require(not any(map(board.has_merge_after_close, board.held_windows())))
         model.rewound_at[self.board] = model.now
         windows = board.open_windows(model.now)
         if board.has_only_buckets:
             require(not model.old_regions)
             windows += board.retained_days()
+        held = [] if model.old_regions else board.held_windows()
+        for window in held:
+            board.table(window).repaired |= board.table(window).scores.keys()
+        windows += held
         for table in (each for window in windows for each in board.changeable_tables(window)):
             start, end = (each.scores[identity].get(board.key_of(table), {}) for each in backups)
             for member, score in table.scores.items():

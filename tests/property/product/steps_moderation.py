@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.property.product.model import RejectedError, require
 from tests.property.product.scores import Result, pooled
+from tests.property.product.standings import Seat
 from tests.property.product.step import USERS, Step, step
 from tests.property.product.steps_scoring import Enter
 from tests.property.product.windows import sliding_days
@@ -211,6 +212,59 @@ class RemoveLikes(Step):
 
 
 @step
+class Repair(Step):
+    """Sets a score in a certified window, or removes it if `value` is None."""
+
+    board: str
+    window: str
+    member: str
+    value: int | None
+
+    routes = ("set_score", "remove_score")
+    weight = 8
+    compares = True
+
+    @classmethod
+    def draw(cls, pick):
+        is_held = pick.chance(0.9)
+        name, window = _draw_final(
+            pick,
+            lambda board, _, final: board.definition.is_adjustable and final.is_held == is_held,
+        )
+        board = pick.model.boards[name]
+        listed = [row.member for row in board.tables[window].finals[-1].rows]
+        member = pick.one_of(listed) if pick.chance(0.8) else pick.member()
+        return cls(name, window, member, None if pick.chance(0.25) else pick.value())
+
+    def apply(self, model):
+        board = model.board(self.board)
+        require(self.window in board.tables and board.tables[self.window].finals)
+        require(model.home not in model.old_regions and not board.is_erased(self.member))
+        window, table = board.windows[self.window], board.tables[self.window]
+        require(not board.has_merge_after_close(window))
+        if not table.finals[-1].is_held:
+            raise RejectedError("window_closed")
+        if model.old_regions:
+            raise RejectedError("feature_unsupported")
+        for each in board.changeable_tables(window):
+            each.score(self.member).correct(self.value, model.now)
+        table.repaired.add(self.member)
+        if self.value is not None and board.has_league_in(window):
+            table.seat("league", self.member, Seat(model.now, board.tier(self.member, window.end)))
+        model.note_score(self.board, self.member)
+        for feature in ("corrections", "review"):
+            model.note(feature, self.board, self.member)
+
+    async def send(self, ring, model):
+        target = {"board": self.board, "member": self.member, "window": self.window}
+        if self.value is None:
+            await ring.write("remove_score", model.home, **target)
+        else:
+            score = model.board(self.board).definition.sent(self.value)
+            await ring.write("set_score", model.home, {"score": score, "reason": "a bug"}, **target)
+
+
+@step
 class Revise(Step):
     board: str
     window: str
@@ -269,7 +323,7 @@ class Approve(Step):
         page = await ring.read("show_final", model.home, **target)
         approval = {"hash": page["certificate"]["hash"]}
         winners = [each for each in final.prizes() if not board.is_erased(each)]
-        if any(board.is_hidden(each, table) for each in winners):
+        if board.needs_repair(window) or any(board.is_hidden(each, table) for each in winners):
             with ring.expecting("final_conflict"):
                 await ring.write("approve_final", model.home, approval, **target)
         approval["as_is"] = _has_changed(board, window, final)

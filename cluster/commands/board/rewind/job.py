@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from heapq import nlargest
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
@@ -16,7 +16,14 @@ from agent.entry import rfc3339
 from agent.limits import REWIND_MEMBERS_MAX
 from agent.shards import shard_of
 from cluster.commands.board.rewind.states import BackupState, Cell, LiveState, by_slot
-from cluster.commands.board.rewind.windows import Skipped, skipped, was_open
+from cluster.commands.board.rewind.windows import (
+    IS_FINAL,
+    MAY_BE_HELD,
+    NEEDS_UPGRADE,
+    Skipped,
+    is_held,
+    was_open,
+)
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, Progress
@@ -48,12 +55,14 @@ class WindowSummary:
     """The members per outcome in one window, and the largest changes, as the agent reports them.
 
     may_lack_results: how many members may have had a later result that was never stored.
+    held: the window is held for review, so its final standings need a revision.
     """
 
     window: str
     counts: dict[str, int]
     largest: list[dict[str, Any]]
     may_lack_results: int
+    held: bool = False
 
 
 @dataclass(slots=True)
@@ -90,7 +99,7 @@ class RewindJob:
     end: BackupState | None
 
     def run(self, progress: Progress, *, dry_run: bool) -> Summary:
-        """Rewind every open window, or raise CommandError."""
+        """Rewind every window that is open or held for review, or raise CommandError."""
         live = LiveState(self.api, self.board)
         from_ms, to_ms = self.start.time_ms, (self.end or live).time_ms
         summary = Summary(self.board, rfc3339(from_ms), rfc3339(to_ms), dry_run)
@@ -102,17 +111,14 @@ class RewindJob:
         for each in live.windows:
             if not was_open(each, from_ms, to_ms):
                 continue
-            window, state = each["window"], each["state"]
-            done = None
-            if state == "open":
-                done = self._rewind(live, window, guests, progress, dry_run=dry_run)
-            if window in live.buckets and not (done and any(done.counts.values())):
-                continue  # it has no changes, or has just expired
-            if done:
-                summary.windows.append(done)
+            outcome = self._rewind(live, each, guests, progress, dry_run=dry_run)
+            has_changes = isinstance(outcome, WindowSummary) and any(outcome.counts.values())
+            if each["window"] in live.buckets and not has_changes:
+                continue  # also if it has just expired
+            if isinstance(outcome, Skipped):
+                summary.skipped.append(outcome)
             else:
-                has_finals = state == "certified" or live.has_finals(window)
-                summary.skipped.append(skipped(self.board, window, state, has_finals=has_finals))
+                summary.windows.append(outcome)
         summary.merged_guests = len(guests)
         if self.end is None and live.lag_ms > LAG_WARNING_MS:
             summary.warnings.append(
@@ -121,7 +127,7 @@ class RewindJob:
             )
         is_incomplete = self.end is None and summary.total("behind")
         if summary.windows and not (dry_run or is_incomplete):
-            window = summary.windows[-1].window
+            window = min(summary.windows, key=attrgetter("held")).window  # an open one if possible
             last = self._interval(live, window) | {"members": [], "last": True}
             with_retries(lambda: self._post(last, window=window, shard=0))
         return summary
@@ -143,9 +149,18 @@ class RewindJob:
         return self.api.send("POST", path, msgspec.to_builtins(batch), query)
 
     def _rewind(
-        self, live: LiveState, window: str, guests: set[bytes], progress: Progress, *, dry_run: bool
-    ) -> WindowSummary | None:
-        """Rewind one window; None if it closed meanwhile. Adds its merged guests to `guests`."""
+        self,
+        live: LiveState,
+        listed: dict[str, Any],
+        guests: set[bytes],
+        progress: Progress,
+        *,
+        dry_run: bool,
+    ) -> WindowSummary | Skipped:
+        """Rewind one of `live.windows` if it accepts that. Adds its merged guests to `guests`."""
+        window, held = listed["window"], is_held(listed)
+        if listed["state"] != "open" and not held:
+            return _skipped(live, listed)
         interval = self._interval(live, window)
         query = {"window": window, "dry_run": "true" if dry_run else None}
 
@@ -169,13 +184,16 @@ class RewindJob:
                 positions[batch.shard] = response["position"]
         except CommandError as error:
             if error.document.get("code") == "window_closed":
-                return None
+                return _skipped(live, listed)
+            if error.document.get("code") == "feature_unsupported" and held:
+                return Skipped(window, "certified", NEEDS_UPGRADE)
             hint = error.hint if dry_run else "; ".join(filter(None, (error.hint, RESUME)))
             raise CommandError(error.message, hint, error.document | {"hint": hint}) from None
         if not dry_run:
             wait_for_ranks(self.api, self.board, window, positions.values())
         outcomes = MAY_LACK_RESULTS.get(self.rule, ()) if self.end else ()
-        return WindowSummary(window, dict(counts), largest, sum(counts[each] for each in outcomes))
+        may_lack_results = sum(counts[each] for each in outcomes)
+        return WindowSummary(window, dict(counts), largest, may_lack_results, held)
 
     def changes(
         self, end: BackupState | LiveState, window: str, stage: str, progress: Progress
@@ -193,6 +211,14 @@ class RewindJob:
             cells_read += len(cells if self.end else before)
             if number % REWIND_MEMBERS_MAX == 0:
                 progress(stage, cells_read, total)
+
+
+def _skipped(live: LiveState, listed: dict[str, Any]) -> Skipped:
+    """Explain a window that is closed or released, even if only since it was listed."""
+    window = listed["window"]
+    if listed["state"] == "certified":
+        return Skipped(window, "certified", IS_FINAL)
+    return Skipped(window, "closed", MAY_BE_HELD if live.has_finals(window) else IS_FINAL)
 
 
 def _batches(changes: Iterable[Change], shards: int) -> Iterator[Batch]:

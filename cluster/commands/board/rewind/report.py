@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from agent.boards.score_text import to_text
+from cluster.commands.board.corrections import revision_advice
 from cluster.commands.board.rewind.job import Summary, WindowSummary
 from cluster.commands.common.terminal import plural, safe
 
@@ -42,6 +43,8 @@ def report(summary: Summary, definition: dict[str, Any]) -> str:
         if window.may_lack_results:
             members = plural(window.may_lack_results, "member")
             lines.append(f"  {members} {NEVER_STORED[definition['rule']]}")
+        if window.held and window.largest:
+            lines.append(f"  {revision_advice(summary.board, window.window)}")
     lines += [
         f"{each.window}: NOT rewound ({each.reason}): {each.remedy}" for each in summary.skipped
     ]
@@ -53,6 +56,8 @@ def report(summary: Summary, definition: dict[str, Any]) -> str:
     if definition.get("groups"):
         lines.append("Members keep their current groups and divisions.")
     lines.append(f"Good results from the interval are removed too: {RESEND[definition['rule']]}.")
+    if any(window.held and window.largest for window in summary.windows):
+        lines.append("A held window accepts no results, so set those scores instead.")
     return "\n".join(lines)
 
 

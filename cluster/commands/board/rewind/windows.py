@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,6 +10,10 @@ from agent.entry import rfc3339
 from agent.limits import AHEAD_MS_MAX, PAGE_MEMBERS_MAX
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.terminal import CommandError
+
+IS_FINAL = "its scores can no longer change; --affected FILE lists the members to settle with"
+MAY_BE_HELD = "if it is held for review once it is certified, repeat the command then, with --to"
+NEEDS_UPGRADE = "it is held for review; upgrade every agent, and repeat the command with --to"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,15 +62,6 @@ def was_open(window: dict[str, Any], from_ms: int, to_ms: int) -> bool:
     return has_begun and bool(window["closes_at"] > rfc3339(from_ms))
 
 
-def skipped(board: str, window: str, state: str, *, has_finals: bool) -> Skipped:
-    """Explain a window whose state is not `open`."""
-    where = f"{board} {shlex.quote(window)}"
-    remedy = (
-        f"for each member that --affected FILE lists, run: tallyring disqualify {where} MEMBER"
-        " --reason TEXT"
-    )
-    if has_finals:
-        remedy += f"; then run: tallyring certify {where} --revise"
-    else:
-        remedy = f"it has no final standings; to hide bad scores, {remedy}"
-    return Skipped(window, state if state == "certified" else "closed", remedy)
+def is_held(window: dict[str, Any]) -> bool:
+    """Whether a listed window is held for review."""
+    return bool(window.get("final", {}).get("held"))
