@@ -777,7 +777,7 @@ _MODERATION = (
         "GET",
         "/v1/boards/{board}/outliers",
         outliers.list_outliers,
-        query=(WINDOW, OFFSET, LIMIT, AFTER, MAX_LAG),
+        query=(WINDOW, OFFSET, LIMIT, AFTER, MAX_LAG, PROFILES),
         codes=RANK_CODES,
     ),
     Route(

@@ -1,5 +1,5 @@
 // Scores that are far better than the rest of a window, for an operator to review.
-import { call, get, pathOf, usePolled } from "./api.js";
+import { get, pathOf, usePolled } from "./api.js";
 import { html } from "./html.js";
 import { PAGE, Pager, usePaging } from "./paging.js";
 import { ProblemBox } from "./parts.js";
@@ -9,15 +9,9 @@ import { number, plural } from "./words.js";
 const EVERY_MS = 10_000;
 
 async function loadOutliers({ board, window }, query) {
-  const options = new URLSearchParams({ window });
-  const page = await get(`${pathOf("boards", board, "outliers")}?${options}&limit=${PAGE}&${query || "offset=0"}`);
-  // Outlier rows lack names and the `clamped` mark, which a friends list has.
-  const members = page.entries.map((row) => row.member);
-  const path = `${pathOf("boards", board, "among")}?${options}&profiles=true`;
-  const named = members.length ? (await (await call("POST", path, { members })).json()).entries : [];
-  const entries = page.entries.map((row) =>
-    ({ ...row, ...named.find(({ member }) => member === row.member), rank: row.rank }));
-  return { ...page, entries, total: page.flagged };
+  const options = new URLSearchParams({ window, profiles: true, limit: PAGE });
+  const page = await get(`${pathOf("boards", board, "outliers")}?${options}&${query || "offset=0"}`);
+  return { ...page, total: page.flagged };
 }
 
 export function Outliers({ view }) {

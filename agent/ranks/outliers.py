@@ -52,9 +52,7 @@ async def read_outliers(
     head, low = await ranks.page(board_window, 0, 0), board_window.encoding.low
     if head.total < MEMBERS_MIN:
         return Outliers((), head.total, 0, None, head.as_of)
-    places = [-(-quarter * head.total // 4) for quarter in (1, 2, 3)]  # from the lowest score
-    if not low:
-        places = [head.total + 1 - place for place in places]
+    places = quartile_places(head.total, low=low)
     score_format = board_window.definition.score_format
     quartiles = map(score_format.leading, await _scores_at(ranks, board_window, places))
     fence = fence_of(*sorted(quartiles), low=low)
@@ -65,6 +63,12 @@ async def read_outliers(
     sign = -1 if low else 1  # scores may have changed between the reads
     entries = tuple(row for row in rows if sign * row.score > sign * threshold)
     return Outliers(entries, head.total, beyond.first, fence, head.as_of)
+
+
+def quartile_places(total: int, *, low: bool) -> list[int]:
+    """The positions of the quartiles in a ranking, where the best member has position 1."""
+    places = [-(-quarter * total // 4) for quarter in (1, 2, 3)]  # from the lowest score
+    return places if low else [total + 1 - place for place in places]
 
 
 async def _scores_at(ranks: Ranks, board_window: BoardWindow, places: Sequence[int]) -> list[int]:

@@ -24,7 +24,7 @@ from agent.region.overload import Overload, Reads
 from agent.region.saturation import Saturation
 from agent.region.shard_client import Shards
 from agent.region.standings import Standings
-from agent.region.window_lookup import readable_window
+from agent.region.window_lookup import WindowLookup, ranked_window, ranks_expired, retained_window
 from agent.shards import ring_name
 
 OPEN_WINDOWS_MAX = 10_000
@@ -127,7 +127,14 @@ class RankRegion(ABC):
         return f"{ring_name(self.config.ring.name)}:{secret_id}:{board.generation}"
 
     def window(self, name: str, text: str | None) -> BoardWindow:
-        """A window or range of a board in use; see `readable_window`."""
+        """A window or range of a board in use, for a read of Redis; see window_lookup.py."""
+        return self._find_window(name, text, ranked_window)
+
+    def retained_window(self, name: str, text: str | None) -> BoardWindow:
+        """The same for a read of the database, which may outlast the window's ranks."""
+        return self._find_window(name, text, retained_window)
+
+    def _find_window(self, name: str, text: str | None, lookup: WindowLookup) -> BoardWindow:
         state = self.state
         board = state.catalog.board(name)
         board_window = self.windows.get((name, text))
@@ -135,12 +142,16 @@ class RankRegion(ABC):
             window = board_window.window
             if window.start_ms <= self.board_now_ms() < window.end_ms:
                 return board_window
-        board_window = readable_window(board, text, state.marks, self.board_now_ms())
+        board_window = lookup(board, text, state.marks, self.board_now_ms())
         if not board_window.is_combined and self.board_now_ms() < board_window.window.end_ms:
             if len(self.windows) >= OPEN_WINDOWS_MAX:
                 self.windows.clear()
             self.windows[name, text] = board_window
         return board_window
+
+    def ranks_expired(self, board_window: BoardWindow) -> bool:
+        """Whether a window has left Redis."""
+        return ranks_expired(self.state.marks, board_window, self.board_now_ms())
 
     def is_current(self, board_window: BoardWindow) -> bool:
         """Whether a window has neither expired nor moved, and its board was not redefined."""

@@ -1,10 +1,18 @@
-"""Finds the window or range that a read names, and rejects one whose ranking would be wrong."""
+"""Finds the window or range that a read names, and rejects one whose result would be wrong.
+
+A window's ranks leave Redis when its `keep` ends. If the window gets final standings, its scores
+stay in the database until it is collected, which waits for its certification and its review. So
+reads of Redis use `ranked_window`, and reads of the database use `retained_window`.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from math import ceil
+from typing import TypeAlias
 
 from agent.boards.catalog import Board, BoardWindow
+from agent.boards.finals.protocol import certifiable
 from agent.boards.windows.ranges import buckets_between, range_id
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.boards.windows.series import Calendar, Series, Window
@@ -12,8 +20,10 @@ from agent.boards.windows.zones import DAY_MS
 from agent.entry import rfc3339
 from agent.errors import NotFound
 
+WindowLookup: TypeAlias = Callable[[Board, str | None, RetentionMarks, int], BoardWindow]
 
-def readable_window(
+
+def retained_window(
     board: Board, text: str | None, marks: RetentionMarks, now_ms: int
 ) -> BoardWindow:
     """A window by name or ID, by default the first one, or a range.
@@ -25,11 +35,10 @@ def readable_window(
     board_window = board.window_or_range(text, now_ms)
     if board_window.is_range:
         _check_retained(board_window, marks, now_ms)
-    elif is_gone(marks, board_window, now_ms):
-        expired_ms = board_window.expires_ms or board_window.window.end_ms
+    elif not is_retained(marks, board_window, now_ms):
         raise _unknown(
             board_window,
-            f"expired at {rfc3339(expired_ms)}",
+            f"expired at {_expiry(board_window)}",
             "`keep` in the board definition sets how long windows are retained after their"
             " grace period",
         )
@@ -38,8 +47,34 @@ def readable_window(
     return board_window
 
 
-def is_gone(marks: RetentionMarks, board_window: BoardWindow, now_ms: int) -> bool:
-    """Whether a window has expired by this process's clock, or was collected in all regions."""
+def ranked_window(
+    board: Board, text: str | None, marks: RetentionMarks, now_ms: int
+) -> BoardWindow:
+    """Like `retained_window`, but also rejects a window whose ranks have expired."""
+    board_window = retained_window(board, text, marks, now_ms)
+    if ranks_expired(marks, board_window, now_ms):
+        raise no_live_ranks(board_window)
+    return board_window
+
+
+def no_live_ranks(board_window: BoardWindow) -> NotFound:
+    """The error for the ranks of a window that is retained beyond its `keep`."""
+    return _unknown(
+        board_window,
+        f"has no live ranks, which expired at {_expiry(board_window)}",
+        "read its final standings; its scores are retained until it is certified and released",
+    )
+
+
+def is_retained(marks: RetentionMarks, board_window: BoardWindow, now_ms: int) -> bool:
+    """Whether a window's scores can be read from the database. All shards have these marks."""
+    if certifiable(board_window) and not board_window.is_combined:
+        return not marks.collects(board_window.space)
+    return not ranks_expired(marks, board_window, now_ms)
+
+
+def ranks_expired(marks: RetentionMarks, board_window: BoardWindow, now_ms: int) -> bool:
+    """Whether a window's `keep` has ended by this process's clock, or the window was collected."""
     if board_window.expires_ms is not None and board_window.expires_ms <= now_ms:
         return True
     return not board_window.is_combined and marks.collects(board_window.space)
@@ -66,7 +101,7 @@ def _first_retained(
 ) -> Window:
     """A window of a series or, if it is gone, the first later one that is not."""
     oldest_ms = now_ms - series.grace_ms - (series.keep_ms or 0)
-    while is_gone(marks, board.place(window), now_ms):
+    while ranks_expired(marks, board.place(window), now_ms):
         following = series.at(max(window.end_ms, oldest_ms))
         assert following is not None, "a calendar has no gaps"
         window = following
@@ -92,6 +127,10 @@ def _never_counted(board_window: BoardWindow, marks: RetentionMarks, now_ms: int
         elif retained in buckets:
             hint = f"its retained {series.name}s are in the range {range_id(retained, buckets[-1])}"
     return _unknown(board_window, f"began before {counted.series.name!r} was added", hint)
+
+
+def _expiry(board_window: BoardWindow) -> str:
+    return rfc3339(board_window.expires_ms or board_window.window.end_ms)
 
 
 def _spans(buckets: tuple[Window, ...], window: Window) -> bool:

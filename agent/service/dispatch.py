@@ -66,6 +66,10 @@ class RankRead(FreshRead, kw_only=True):
     profiles: bool = False
 
 
+class ReviewRead(RankRead):
+    """A read of a window's ranks that its final standings can serve after they have expired."""
+
+
 RequestT = TypeVar("RequestT", bound=Request)
 ResultT = TypeVar("ResultT")
 
@@ -267,7 +271,7 @@ async def _read_after(
     request.check_before_waiting()
     services = context.services
     until_s = context.until_s = deadline(services)
-    if isinstance(request, RankRead):
+    if isinstance(request, RankRead) and not await _reads_final_only(services, request, until_s):
         return await read_after(
             services,
             request.after,
@@ -278,6 +282,17 @@ async def _read_after(
         )
     await stored_after(services, request.after, until_s)
     return await action.function(context, request)
+
+
+async def _reads_final_only(services: Services, request: RankRead, until_s: float) -> bool:
+    """Whether a read has nothing to wait for in Redis, because the window has left it."""
+    if not isinstance(request, ReviewRead):
+        return False
+    assert request.after is not None
+    await stored_after(services, request.after, until_s)  # that write may define the board
+    if (board := services.state.catalog.find(request.board)) is None or not board.definition:
+        return False
+    return services.ranks_expired(board.window_or_range(request.window, services.board_now_ms()))
 
 
 async def run_in_all(

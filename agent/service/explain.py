@@ -131,7 +131,7 @@ class RedisPart(msgspec.Struct):
     """The member's state in Redis.
 
     `agrees` is true if it matches the database, and `settling` if an update is pending. `problem`
-    is set if Redis could not be read.
+    is set if Redis could not be read, or no longer has the window.
     """
 
     composite: int | None
@@ -250,6 +250,8 @@ async def _read_both(
     reads_left = READS_MAX
     while True:
         read = await services.async_store.read(partial(_read, cells=cells))
+        if services.ranks_expired(cells.board_window):
+            return read, None, "the window is past its `keep`, so it has no live ranks"
         try:
             await prepare_range(
                 services, cells.board_window.board.name, cells.board_window.window.id

@@ -15,7 +15,7 @@ from agent.limits import PAGE_DEFAULT
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.service.answers import WindowAnswer, window_fields
-from agent.service.dispatch import Context, RankRead, action
+from agent.service.dispatch import Context, ReviewRead, action
 from agent.service.finals.list_reads import read_list
 from agent.service.finals.lookup import FinalRequest, find_final
 from agent.service.finals.past_results import earlier_windows, past_results
@@ -67,7 +67,7 @@ class JumpsAnswer(WindowAnswer):
     entries: list[JumpEntry]
 
 
-class ListJumps(RankRead):
+class ListJumps(ReviewRead):
     """A page of a window's sudden jumps."""
 
     history: int = HISTORY_DEFAULT

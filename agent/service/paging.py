@@ -75,7 +75,7 @@ def find_cells(
     Args:
         check: rejects boards without such cells. names: others that must not be erased either.
     """
-    board_window = services.window(request.board, request.window)
+    board_window = services.retained_window(request.board, request.window)
     check(board_window.board)
     # The state is older than the snapshot, so the answer includes at least what it claims.
     member, state = name_bytes(request.member), services.queue.state

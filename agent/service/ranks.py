@@ -19,7 +19,7 @@ from agent.ranks.views import View
 from agent.region.consistency import Freshness
 from agent.region.overload import Reads
 from agent.region.ranked_entry import RankedEntry
-from agent.region.window_lookup import is_gone
+from agent.region.window_lookup import ranks_expired
 from agent.service.answers import (
     ComparedWindow,
     PageAnswer,
@@ -381,7 +381,7 @@ async def _previous(
     if before is None:
         return None
     earlier = board_window.board.place(before)
-    if is_gone(services.state.marks, earlier, services.board_now_ms()):
+    if ranks_expired(services.state.marks, earlier, services.board_now_ms()):
         return None
     if exact:
         selection = selected(earlier, group and group.partition(":")[0])

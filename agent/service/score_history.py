@@ -19,7 +19,7 @@ from agent.errors import Malformed, NotFound, TooLarge
 from agent.limits import TIME_MS_MAX, TIME_MS_MIN
 from agent.projection.expected import read_standings
 from agent.region.overload import Reads
-from agent.region.window_lookup import is_gone
+from agent.region.window_lookup import ranks_expired
 from agent.service.answers import WindowAnswer
 from agent.service.dispatch import Context, action
 from agent.service.paging import MemberRead, check_open
@@ -74,7 +74,7 @@ async def show_score_history(context: Context, request: ShowScoreHistory) -> Sco
     def period(snapshot: SqliteSnapshot, board_window: BoardWindow) -> PeriodScore:
         window, is_hidden = board_window.window, state.bans.hides(member, board_window.scope)
         row = PeriodScore(window.id, rfc3339(window.start_ms), rfc3339(window.end_ms), None, False)
-        is_expired = is_gone(snapshot.state.marks, board_window, now_ms)
+        is_expired = ranks_expired(snapshot.state.marks, board_window, now_ms)
         if window.start_ms >= board_window.counted.opens_ms and not is_expired:
             (own,) = read_standings(snapshot, board_window, [member])
             score = own.score if own and not is_hidden else board_window.definition.empty_score

@@ -106,8 +106,9 @@ async def look_up_scores(context: RankContext, request: LookUpScores) -> LookupA
     """
     services, shards, after = context.services, context.services.shards, request.after
     members, actor = request.names()
-    await refresh_if_rejected(services, partial(services.window, request.board, request.window))
-    board_window = services.window(request.board, request.window)
+    find_window = partial(services.retained_window, request.board, request.window)
+    await refresh_if_rejected(services, find_window)
+    board_window = find_window()
     if actor is not None:
         check_distinct(board_window.board)
     by_shard: dict[int, list[bytes]] = {} if members else {0: []}
@@ -165,7 +166,8 @@ def _rows(
 async def _read_shard(services: Services, request: _ShardRequest) -> _ShardPart:
     if request.after is not None:
         await stored_after(services, request.after, deadline(services))
-    state, board_window = services.queue.state, services.window(request.board, request.window)
+    state = services.queue.state
+    board_window = services.retained_window(request.board, request.window)
     policy, scope, fresh = policy_of(state), board_window.scope, services.freshness.of(state)
     # A ban hides a counter's rank, but not its value.
     hides = policy.erases if request.board == COUNTERS else policy.hides

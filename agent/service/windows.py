@@ -17,7 +17,7 @@ from agent.crdt.space import decode_space
 from agent.entry import rfc3339
 from agent.errors import NotFound
 from agent.limits import PAGE_DEFAULT
-from agent.region.window_lookup import is_gone
+from agent.region.window_lookup import is_retained
 from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
@@ -217,7 +217,7 @@ def _kept(state: State, board: Board, name: str, held: Ids, now_ms: int) -> list
         if board_window is None:
             return False
         # What began before its series was added (again) is not the board's.
-        return board_window.predates_series or is_gone(state.marks, board_window, now_ms)
+        return board_window.predates_series or not is_retained(state.marks, board_window, now_ms)
 
     return newest_first[: bisect_left(newest_first, True, key=gone)]
 

@@ -21,7 +21,7 @@ from agent.ranks.views import View
 from agent.region.overload import Reads
 from agent.region.ranked_entry import RankedEntry
 from agent.region.waiting import read_after
-from agent.region.window_lookup import readable_window
+from agent.region.window_lookup import ranked_window
 from agent.service.dispatch import RankContext
 from agent.service.profile_rows import add_profiles
 from agent.service.ranks import MemberAnswer, answers_of_views
@@ -112,7 +112,7 @@ async def _check_window(services: RankServices, window: str, boards: Sequence[st
             if any(spec.name == window for spec in board.definition.windows):
                 return  # even if it is a season that has expired
             try:
-                readable_window(board, window, state.marks, services.board_now_ms())
+                ranked_window(board, window, state.marks, services.board_now_ms())
             except NotFound as missing:
                 error = error or missing
             else:

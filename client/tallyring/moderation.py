@@ -102,6 +102,9 @@ class Outlier:
     score: Value
     beyond: float
     reached_at: datetime | None = None
+    clamped: bool = False
+    banned: bool = False
+    profile: Profile | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -89,7 +89,7 @@ def stored_window(
     """Find a window of a board in use; with a `generation`, of any that is not deleted."""
     board = board_of(services, name)
     if generation is None or (generation == board.generation and not board.retired):
-        return StoredWindow(services.window(name, text), services.board_now_ms())
+        return StoredWindow(services.retained_window(name, text), services.board_now_ms())
     board, at_ms = last_state(services, name)
     if board.has_deleted(generation_of(board, generation)):
         raise NotFound(

@@ -46,11 +46,12 @@ class ModerationMethods(BaseClient):
         window: str | None = None,
         limit: int = 100,
         offset: int = 0,
+        profiles: bool = False,
         after: Written | str | None = None,
     ) -> Outliers:
         """A page of the scores that are far better than the rest, best first."""
         path = path_of("boards", board, "outliers")
-        query = {"window": window, "limit": limit, "offset": offset}
+        query = {"window": window, "limit": limit, "offset": offset, "profiles": flag(profiles)}
         return answer(Outliers, await self._read(after, "GET", path, query))
 
     async def jumps(

@@ -108,7 +108,7 @@ async def test_late_entries_are_accepted_only_during_the_grace_period(api: Api) 
     assert await scores(api, "b", "day") == {}
 
 
-async def test_expired_window_is_not_found(api: Api) -> None:
+async def test_ranks_of_a_window_expire_with_its_keep(api: Api) -> None:
     await api.define("b", rule="sum", windows=WINDOWS[:1])
     await written(api, "b", add=1)
     shown = (await api.get("/v1/boards/b/windows")).body
@@ -129,7 +129,8 @@ async def test_expired_window_is_not_found(api: Api) -> None:
         gone = await api.get(f"/v1/boards/b/{path}?window=day:2026-11-30")
         assert (gone.status, gone.code) == (404, "unknown_window")
         assert "2026-12-02T23:10:00.000Z" in gone.body["detail"]
-    assert await windows(api, "b") == [("day:2026-12-03", "open")]
+    # It has not been certified, so its scores are retained.
+    assert await windows(api, "b") == [("day:2026-12-03", "open"), ("day:2026-11-30", "closed")]
 
 
 async def test_collected_window_is_not_found_regardless_of_the_clock(api: Api) -> None:

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 1d9d3518203f7965
+// Made by `make typescript` from 4fcbd93a5e6b485f
 import { type Id } from "../ids.js";
 import type { Read, Reading, Schemas, Scored } from "../types.js";
 import { CounterMethods } from "./counters.js";
@@ -27,6 +27,7 @@ export declare class ModerationMethods extends CounterMethods {
     outliers<S = number>(board: string, given?: Reading & {
         limit?: number;
         offset?: number;
+        profiles?: boolean;
     }): Promise<Outliers<S>>;
     /** A page of the top 1,000 members that far exceed their own certified scores, or are new. */
     jumps<S = number>(board: string, given?: Reading & {

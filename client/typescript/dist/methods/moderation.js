@@ -1,4 +1,4 @@
-// Made by `make typescript` from 1d9d3518203f7965
+// Made by `make typescript` from 4fcbd93a5e6b485f
 /** Investigation of suspicious scores, and bans and erasures, which require the admin scope. */
 import { path } from "../http/transport.js";
 import { toId } from "../ids.js";
@@ -12,7 +12,8 @@ export class ModerationMethods extends CounterMethods {
     }
     /** A page of the scores that are far better than the rest, best first. */
     async outliers(board, given = {}) {
-        const query = { window: given.window, limit: given.limit, offset: given.offset };
+        const { window, limit, offset, profiles } = given;
+        const query = { window, limit, offset, profiles };
         return this.transport.read(given, "GET", path("boards", board, "outliers"), { query });
     }
     /** A page of the top 1,000 members that far exceed their own certified scores, or are new. */

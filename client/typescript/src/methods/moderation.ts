@@ -32,9 +32,10 @@ export class ModerationMethods extends CounterMethods {
   /** A page of the scores that are far better than the rest, best first. */
   async outliers<S = number>(
     board: string,
-    given: Reading & { limit?: number; offset?: number } = {},
+    given: Reading & { limit?: number; offset?: number; profiles?: boolean } = {},
   ): Promise<Outliers<S>> {
-    const query = { window: given.window, limit: given.limit, offset: given.offset };
+    const { window, limit, offset, profiles } = given;
+    const query = { window, limit, offset, profiles };
     return this.transport.read(given, "GET", path("boards", board, "outliers"), { query });
   }
 
