@@ -308,7 +308,9 @@ class MaterialisedWindows:
             window.included = Included({}, -1, as_of)
         expected = meta_of(window.board_window, wide=window.wide)
         meta_differs = any(meta.get(name) != value for name, value in expected.items())
-        if as_of is not None or meta_differs or window.board_window.definition.half_life_ms:
+        is_decaying = window.board_window.definition.half_life_ms is not None
+        # Version 0.10.0 may have computed a sliding window, without its corrections and imports.
+        if as_of is not None or meta_differs or is_decaying or window.board_window.slides:
             self.mark_outdated(window)
 
     def mark_outdated(self, window: MaterialisedWindow, *, at_once: bool = True) -> None:

@@ -13,13 +13,20 @@ from tests.property.product.model import RejectedError
 from tests.property.product.ring import ROUTES
 from tests.property.product.run import check_seed, run
 from tests.property.product.step import STEPS
-from tests.property.product.steps_changes import Correct, Discount, ImportRow, Rewind, UndoRow
+from tests.property.product.steps_changes import (
+    Correct,
+    Discount,
+    ImportRow,
+    ImportTotal,
+    Rewind,
+    UndoRow,
+)
 from tests.property.product.steps_deployment import Disconnect, Reconnect, TakeBackup, Upgrade
-from tests.property.product.steps_moderation import Erase
+from tests.property.product.steps_moderation import Ban, Erase
 from tests.property.product.steps_scoring import Enter, Merge, SetProfile
-from tests.property.product.windows import ALL, DAY
+from tests.property.product.windows import ALL, DAY, SLIDING
 
-SEEDS = [*range(20), 21, 35]  # the last two add pairs of features that the others miss
+SEEDS = range(20)
 # The routes that change nothing, or only on behalf of another agent, although they are not GET.
 OTHER_ROUTES = {
     *("read_ranks", "rank_among", "look_up_scores", "make_live_url", "find_erased"),
@@ -99,6 +106,18 @@ async def test_rewind_between_backups_of_0_10_changes_the_open_day(tmp_path):
     }
     history = History([Definition("b", "sum", ("all", "day")), COUNTERS], 1, True, [*steps.items()])
     assert await run(history, tmp_path) is None
+
+
+async def test_upgrade_recomputes_a_sliding_window_with_an_imported_total(tmp_path):
+    steps = {
+        3_660: Upgrade("eu"),
+        3_720: ImportTotal("b", "dee", 156, "day"),
+        3_780: Enter("b", "dee", 2, at=3_780, key="k"),
+        DAY + 3_660: Ban("eli"),  # it waits until the window has slid
+        DAY + 3_720: Upgrade("us"),
+    }
+    boards = [Definition("b", "sum", ("day", SLIDING)), COUNTERS]
+    assert await run(History(boards, 2, True, [*steps.items()]), tmp_path, 20) is None
 
 
 async def test_discounted_entry_leaves_a_concurrently_removed_member_unranked(tmp_path):

@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 from agent.boards.rules.counting import BoardEntries
 from agent.crdt.cell import MemberKey
+from agent.crdt.space import board_prefix
 from agent.entry import Entry
 from agent.errors import Refused
 from agent.replica.corrections import Correct
 from agent.replica.discounts import Discount
 from agent.replica.imports import ImportScores
 from agent.replica.operation import Corrected, Discounted, Imported
+from agent.store.lists.marks import held_in
 from tests.simulator import plain
 from tests.simulator.agent import SimulatedAgent
 from tests.simulator.batch import Batch
 from tests.simulator.corrections import Corrections, Order, known_correction
-from tests.simulator.events import Adjust
+from tests.simulator.events import HELD, Adjust
 
 
 def adjust(
@@ -29,7 +32,15 @@ def adjust(
     batch = Batch(agent, now_ms)
     if batch.board(event.board) is None:
         return []
-    request = _Request(batch, event, oracle, seen)
+    held_space = None
+    if event.window == HELD:
+        held = held_in(agent.disk.snapshot(), board_prefix(event.board))
+        held_space = next(filter(agent.state.catalog.window_of, held), None)
+        if held_space is None:
+            return []
+        event = replace(event, window=plain.split(held_space)[1])
+        seen["correction in a held window"] += 1
+    request = _Request(batch, event, oracle, seen, held_space)
     problem = {"import": request.import_score, "discount": request.discount}.get(
         event.act, request.correct
     )()
@@ -40,8 +51,14 @@ class _Request:
     """One request, and the agent's cells from before it."""
 
     def __init__(
-        self, batch: Batch, event: Adjust, oracle: Corrections, seen: Counter[str]
+        self,
+        batch: Batch,
+        event: Adjust,
+        oracle: Corrections,
+        seen: Counter[str],
+        held_space: bytes | None,
     ) -> None:
+        self._held_space = held_space
         self._batch, self._event, self._oracle, self._seen = batch, event, oracle, seen
         self._agent, self._now_ms = batch.agent, batch.now_ms
         self._definition = batch.definition(event.board)
@@ -103,7 +120,13 @@ class _Request:
         target = None if event.act == "remove" else event.number
         score = None if target is None else plain.shown(self._definition, target)
         operation = Correct(
-            event.board, self._member, score, event.window, event.at_ms, event.key.encode()
+            event.board,
+            self._member,
+            score,
+            event.window,
+            event.at_ms,
+            event.key.encode(),
+            held_space=self._held_space,
         )
         response = self._agent.run([operation], self._now_ms)[0]
         conflict = any(self._conflicts(owner, target) for owner in owners.values())
@@ -155,6 +178,8 @@ class _Request:
     def _owners(self) -> dict[str, MemberKey]:
         """The member in each window that the request covers."""
         event = self._event
+        if self._held_space is not None:
+            return {plain.split(self._held_space)[1]: (self._held_space, self._member)}
         at_ms = self._now_ms if event.at_ms is None else event.at_ms
         # A removal also covers earlier windows that are in their grace period.
         earlier_ms = (0, plain.HOUR_MS, plain.DAY_MS) if event.act == "remove" else (0,)

@@ -165,15 +165,15 @@ class Certifying:
         self.certifier = Certifier(self, self.cutoff, self.boards)
         self.expiry = Expiry(self.boards, self.certifier.expiry, self.read_each)
         self._reported: dict[int, dict[str, BoardReport]] = {}
-        reviews = Reviews(self)
-        self._timer = ReviewTimer(self, reviews, lambda: self.around.now_ms)
+        self._reviews = Reviews(self)
+        self._timer = ReviewTimer(self, self._reviews, lambda: self.around.now_ms)
         self.listeners: list[Callable[[Commit], object]] = [
             self.cutoff.committed,
             self.boards.committed,
             self.expiry.committed,
             self.changes.committed,
             self.certifier.committed,
-            reviews.committed,
+            self._reviews.committed,
         ]
 
     def committed(self, commit: Commit) -> None:
@@ -211,6 +211,13 @@ class Certifying:
         for space in self.certifier.held_windows():
             shards = [self, *dict(self._other_shards())]
             await self._timer.advance(space, [progress_of(e.state(), (), [space]) for e in shards])
+
+    async def is_ready(self, space: bytes, final: Final) -> bool:
+        """Whether an approval of a held window would be accepted, on a ring without shards."""
+        shards = [progress_of(self.state(), (), [space])]
+        with suppress(TallyringError):
+            await self._reviews.refresh(space, final, shards)
+        return (await self._reviews.review(space, final, shards)).blocked_by is None
 
     def run_survey(self, around: Surroundings) -> None:
         """Let shard 0 and the others survey each other, without interruption."""

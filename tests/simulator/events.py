@@ -228,7 +228,8 @@ class Moderate:
 
     act: "ban", "lift", "erase" (the name `member`), "retract" (the result of `key`), or
         "disqualify" or "reinstate" (in the board's oldest window), "review" (set that option of
-        the board to `key`) or "approve" (all held windows).
+        the board to `key`), "approve" (all held windows, as they are) or "release" (those that
+        their review does not block).
     board: "" is all of them. until_ms: when a ban ends by itself, or None.
     """
 
@@ -241,12 +242,16 @@ class Moderate:
     until_ms: int | None = None
 
 
+HELD = "held"
+
+
 @dataclass(frozen=True, slots=True)
 class Adjust:
     """A member's score is changed by something other than an entry.
 
     act: "set", "remove", "import" or "discount" (of the agent at place `number`).
-    window: a window's name; None selects a correction's default windows.
+    window: a window's name; None selects a correction's default windows, and HELD the board's
+        oldest window that is held for review.
     at_ms, key: the order of a correction; without `at_ms`, the agent chooses it.
     """
 

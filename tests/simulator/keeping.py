@@ -16,18 +16,20 @@ from agent.crdt.space import board_prefix
 from agent.entry import Entry
 from agent.replica.collection import ConfirmErasures, DeleteCells, ForgetNames, SetRetentionMarks
 from agent.replica.entries import Write
+from agent.replica.final_marks import AddMarks
 from agent.replica.moderation import Erase, LiftBan, LiftExpiredBans, Retract, SetBan
 from agent.replica.operation import Operation
 from agent.replica.state import State
 from agent.retention.due import lift_operations, mark_operations, removal
 from agent.retention.purge import CellSearch
+from agent.store.lists.marks import final_in
 from tests.simulator import plain
 from tests.simulator.actors import Actors
 from tests.simulator.agent import SimulatedAgent
 from tests.simulator.certifying import finish
 from tests.simulator.events import Contrary, Moderate
 from tests.simulator.full_scan import expiry_problems
-from tests.simulator.prizes import in_oldest_window, review_operation
+from tests.simulator.prizes import in_oldest_window, release_problems, review_operation
 
 MARKED = {Kind.CLOSE: "window closed", Kind.ACK: "window acknowledged", Kind.COLLECTED: "collected"}
 MARKED[Kind.DELETED] = "deletion marked"
@@ -123,9 +125,11 @@ def moderate(agent: SimulatedAgent, event: Moderate, now_ms: int, seen: Counter[
             if (in_window := in_oldest_window(agent, event)) is None:
                 return []
             operation = in_window
-        case "review" | "approve":
+        case "review" | "approve" | "release":
             if (of_review := review_operation(agent, event, now_ms)) is None:
                 return []
+            if event.act == "release" and isinstance(of_review, AddMarks):
+                agent.disk.problems += release_problems(agent, of_review)
             operation = of_review
         case "erase":
             operation = Erase(member, event.at.to_bytes(16))
@@ -204,6 +208,8 @@ def written_problems(agent: SimulatedAgent, rows: list[Row], now_ms: int) -> lis
             continue
         if row.slot[:1] in b"+-" and row.slot[1] & COMPENSATES:
             continue
+        if row.slot[:1] in b"OPN" and final_in(agent.disk.snapshot(), row.space).is_held:
+            continue  # a correction
         if plain.closed_by(cells, agent.name, row.space) or gone.collected(row.space):
             problems.append(f"{agent.name} wrote into {plain.split(row.space)[1]}, which is closed")
     return problems

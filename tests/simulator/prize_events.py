@@ -1,13 +1,26 @@
-"""Adds temporary bans, disqualifications, revisions and reviews to a script."""
+"""Adds temporary bans, disqualifications, revisions, reviews and their corrections to a script."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from random import Random
 
-from tests.simulator.events import Certify, Event, Moderate, Override, ReadFeed
+from msgspec import structs
+
+from tests.simulator.events import (
+    HELD,
+    Adjust,
+    Certify,
+    Change,
+    Event,
+    Moderate,
+    Override,
+    ReadFeed,
+)
 
 BOARDS = ("laps", "clicks", "runs")
+CORRECTABLE = ("laps", "clicks")
 MEMBERS = ("ada", "bo", "cy")
 
 
@@ -33,7 +46,9 @@ def with_prizes(seed: int, events: Sequence[Event], places: int) -> list[Event]:
             script.append(Moderate(at, place, act, board, r.choice(MEMBERS)))
         elif chance < 0.13:
             script.append(Override(at, place, board, frozenset()))
-    return _with_reviews(seed, script, places) if seed % 1_000 >= 950 else script
+    if seed % 1_000 >= 950:
+        script = _with_reviews(seed, script, places)
+    return _with_corrections(seed, script) if seed % 1_000 >= 975 else script
 
 
 def _with_reviews(seed: int, events: Sequence[Event], places: int) -> list[Event]:
@@ -50,4 +65,25 @@ def _with_reviews(seed: int, events: Sequence[Event], places: int) -> list[Event
             script.append(Moderate(at, place, "approve", "", ""))
         elif chance < 0.5:
             script.append(ReadFeed(at, place, None, 100, saves=True))
+    return script
+
+
+def _with_corrections(seed: int, events: Sequence[Event]) -> list[Event]:
+    """Two boards always have a review, and an approval must pass it."""
+    r, script = Random(f"corrections {seed}"), list[Event]()
+    for event in events:
+        board, review = r.choice(CORRECTABLE), r.choice(("manual", "manual", "1m"))
+        if isinstance(event, Moderate) and event.act == "approve":
+            script.append(replace(event, act="release"))
+        elif isinstance(event, Moderate) and event.act == "review":
+            script.append(replace(event, key=review))
+        elif isinstance(event, Change) and event.definition and event.board in CORRECTABLE:
+            script.append(
+                replace(event, definition=structs.replace(event.definition, review=review))
+            )
+        else:
+            script.append(event)
+        if isinstance(event, Certify) and r.random() < 0.6:
+            target = r.choice(("set", "set", "remove")), board, r.choice(MEMBERS), r.randrange(100)
+            script.append(Adjust(event.at, event.place, *target, HELD))
     return script

@@ -17,7 +17,10 @@ from agent.replica.moderation import LiftBan, SetBan
 from agent.store.lists.marks import final_in
 from tests.simulator import plain
 from tests.simulator.agent import SimulatedAgent
+from tests.simulator.certifying import finish
+from tests.simulator.corrections import known_correction
 from tests.simulator.events import Moderate
+from tests.simulator.final_rows import rows_on
 
 
 def in_oldest_window(agent: SimulatedAgent, event: Moderate) -> SetBan | LiftBan | None:
@@ -34,7 +37,7 @@ def in_oldest_window(agent: SimulatedAgent, event: Moderate) -> SetBan | LiftBan
 def review_operation(
     agent: SimulatedAgent, event: Moderate, now_ms: int
 ) -> Define | AddMarks | None:
-    """The operation of "review" or "approve"; None if it would change nothing."""
+    """The operation of "review", "approve" or "release"; None if it would change nothing."""
     if event.act == "review":
         board = agent.state.catalog.find(event.board)
         if board is None or board.definition is None:
@@ -47,8 +50,32 @@ def review_operation(
         approval_cell(None, space, final.in_force.version, now_ms)
         for space in snapshot.marked([Kind.CERTIFICATE])
         if (final := final_in(snapshot, space)).in_force and final.is_held
+        if event.act == "approve" or finish(agent.certifying.is_ready(space, final))
     )
     return AddMarks(marks) if marks else None
+
+
+def release_problems(agent: SimulatedAgent, approvals: AddMarks) -> list[str]:
+    """A list that passes its review has every correction that the agent holds.
+
+    A member with a ban is not checked, because its row may be left out, or stay without a prize.
+    """
+    cells, problems = agent.disk.values(), []
+    gone, banned = plain.Gone(cells), {key[1] for key in cells if key[0].startswith(plain.BANS)}
+    for (_, space, _), _ in approvals.cells:
+        placed = agent.state.catalog.window_of(space)
+        current = final_in(agent.disk.snapshot(), space).in_force
+        if placed is None or current is None:
+            continue
+        listed = {row.member: row.score for row in rows_on(agent, space, current.hash) or ()}
+        for (owner_space, member), slots in plain.by_owner(cells).items():
+            is_corrected = owner_space == space and known_correction(slots) is not None
+            if not is_corrected or gone.erased(member) or member in banned:
+                continue
+            standing = plain.score(placed.definition, slots)
+            if listed.get(member) != (standing and standing.score):
+                problems.append(f"{agent.name} releases without the correction of {member!r}")
+    return problems
 
 
 class Prizes:

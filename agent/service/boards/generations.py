@@ -89,7 +89,8 @@ def stored_window(
     """Find a window of a board in use; with a `generation`, of any that is not deleted."""
     board = board_of(services, name)
     if generation is None or (generation == board.generation and not board.retired):
-        return StoredWindow(services.retained_window(name, text), services.board_now_ms())
+        # An export takes groups and profiles from the ranks, so it ends when they expire.
+        return StoredWindow(services.window(name, text), services.board_now_ms())
     board, at_ms = last_state(services, name)
     if board.has_deleted(generation_of(board, generation)):
         raise NotFound(

@@ -204,3 +204,22 @@ async def test_member_without_a_row_is_seated_and_promoted(finals, game):
     await game.set_score("seated", (lost := next(UNUSED)), 9_000, window=day, reason="a bug")
     await is_held_until_revised(finals, game, "seated", day, lost)
     assert lost in moved(await results(finals, game, "seated", day, 1))
+
+
+async def test_sliding_window_follows_the_correction_of_a_guest_when_its_merge_is_repeated(
+    finals, game
+):
+    board, guest, user = "sliding", next(UNUSED), next(UNUSED)
+    windows = [{"name": "day"}, {"name": "last:7d"}]
+    await finals.define(board, "eu", rule="sum", windows=windows, review="manual")
+    await finals.play("eu", board, {guest: 2_500})
+    await results(finals, game, board, day := await finals.next_day())
+    await game.merge_member(guest, into=user)
+    await game.set_score(board, guest, 69, window=day, reason="a bug")
+    await game.merge_member(guest, into=user)
+
+    async def sliding_scores():
+        page = await finals.send("eu", "GET", f"/v1/boards/{board}/entries?window=last:7d")
+        return {row["member"]: row["score"] for row in page["entries"]}
+
+    await eventually(sliding_scores, equals={user: 69})

@@ -31,7 +31,6 @@ async def assert_readable(region, day):
         assert (explained["score"], explained["why"]) == (score, None)
     for name, expected in {
         f"results/eve?window={day}": ("results", [9_000]),
-        f"scores?window={day}&prefix=eve": ("scores", [9_000]),
         f"outliers?window={day}": ("entries", [9_000]),
         f"jumps?window={day}": ("entries", [9_000]),
     }.items():

@@ -343,6 +343,7 @@ class Rewind(Step):
             require(not model.old_regions)
             windows += board.retained_days()
         held = [] if model.old_regions else board.held_windows()
+        held = [each for each in held if each.is_open(self.start)]
         for window in held:
             board.table(window).repaired |= board.table(window).scores.keys()
         windows += held
