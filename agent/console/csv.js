@@ -3,6 +3,7 @@ import { get, pathOf, readAll, useChange } from "./api.js";
 import { html } from "./html.js";
 import { nextQuery } from "./paging.js";
 import { ProblemBox } from "./parts.js";
+import { rowKey } from "./table.js";
 import { groupValue, groupingsIn } from "./words.js";
 
 const DOWNLOAD_PAGE = 1_000;
@@ -79,11 +80,11 @@ async function loadRows(url, view) {
   let maySkip = false;
   for (let query = "offset=0"; query; ) {
     const page = await get(`${url}&limit=${DOWNLOAD_PAGE}&${query}`);
-    const added = page.entries.filter(({ member }) => member !== null && !rows.has(member)); // null: erased
+    const added = page.entries.filter((row) => !rows.has(rowKey(row)));
     const { group } = page;
     if (group) for (const row of added) row.groups = { [group.split(":")[0]]: { group, move: row.move } };
     else if (!page.certificate) await addGroups(view, added);
-    for (const row of added) rows.set(row.member, row);
+    for (const row of added) rows.set(rowKey(row), row);
     query = nextQuery(page);
     maySkip ||= Boolean(query) && !group && !page.certificate;
   }
@@ -115,6 +116,8 @@ function columnsOf(rows, definition) {
     ["data", (row) => dataCell(row.data)],
     ["band", (row) => textCell(row.band)],
     ...groupings.flatMap((name) => groupColumns(name, definition)),
+    ["erased", (row) => row.member === null || undefined],
+    ["banned", (row) => row.banned],
     ["clamped", (row) => row.clamped],
     ["rank_uncertain", (row) => row.rank_uncertain],
   ];

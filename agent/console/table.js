@@ -6,6 +6,9 @@ import { groupWords, number, scoreText } from "./words.js";
 const CLAMPED = "Redis cannot store a score beyond this limit, so the true score and the order of"
   + " clamped rows are unknown. Widen the board's score range.";
 
+// An erased member's row in final standings has no ID.
+export const rowKey = (row) => row.member ?? row.member_digest;
+
 export function Score({ row: { score, clamped } }) {
   if (!clamped) return scoreText(score);
   const bound = typeof score === "number" && (score < 0 ? "≤ " : "≥ ");
@@ -74,8 +77,7 @@ export function Ranks({ entries, noun, marked, groupLink, extra, compared }) {
     extra,
   ];
   return html`
-    <${Table} columns=${columns} rows=${entries} marked=${marked} stacks
-      keyOf=${(row) => row.member ?? row.member_digest} />
+    <${Table} columns=${columns} rows=${entries} marked=${marked} keyOf=${rowKey} stacks />
     <${ClampedNote} rows=${entries} />
     ${compared?.state === "late"
       && html`<p class="note">Today's rank changes count from <${Time} at=${compared.taken_at} />.</p>`}`;

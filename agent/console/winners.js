@@ -3,6 +3,7 @@ import { get, pathOf, usePolled } from "./api.js";
 import { html } from "./html.js";
 import { MergeTag, mayHaveMoved } from "./merges.js";
 import { PlayerLink } from "./parts.js";
+import { rowKey } from "./table.js";
 import { number, scoreText } from "./words.js";
 
 const REVIEWED_MAX = 1_000; // as for jumps
@@ -45,7 +46,7 @@ export function Winners({ rows }) {
   const flagged = rows.slice(SHOWN_MAX).filter(isFlagged);
   const shown = [...rows.slice(0, SHOWN_MAX), ...flagged.slice(0, SHOWN_MAX)];
   return html`
-    <ol aria-label="Winners">${shown.map((row) => html`<li key=${row.member ?? row.member_digest} value=${row.rank}>
+    <ol aria-label="Winners">${shown.map((row) => html`<li key=${rowKey(row)} value=${row.rank}>
       ${row.member === null ? "erased" : html`<${PlayerLink} name=${row.member} profile=${row.profile} />`}
       ${": "}<bdi>${[scoreText(row.score), ...prizesOf(row)].join(", ")}</bdi>
       ${row.flag && html` <span class="tag warning">${row.flag}</span>`}<${MergeTag} merged=${row.merged} /></li>`)}

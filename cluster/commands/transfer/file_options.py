@@ -20,6 +20,7 @@ from cluster.tables.table import Conventions
 
 PLACE = "~place"  # the field's name, which no column of a board can have
 UNREAD_TIME = "~time"  # likewise, for times that only order the rows
+ERASED = "~erased"  # the flag of a row without a member in the console's final standings
 _RESULT_TIMES = ("timestamp", "date")  # headers that are read only if the rows need times
 COUNTER_HEADERS = {"member": ("name", "counter", "key"), "score": ("value", "count")}
 _PLACE_FIELD = Field(("place", "rank", "position", "pos", "#"), required=False, is_hint=True)
@@ -167,6 +168,8 @@ class FileOptions:
         if not self.member and self.columns != "members":
             headers = self._headers(self.member_column, "member", validator)
             fields["member"] = Field(headers, option="--member-column")
+            if not self.columns:
+                fields[ERASED] = Field(("erased",), required=False, is_hint=True)
         if not self.count_rows and not self.columns:
             fields |= self._score_fields(validator)
         if self.columns != "dates":

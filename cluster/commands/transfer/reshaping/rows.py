@@ -11,7 +11,7 @@ from datetime import UTC
 from agent.boards.groupings import value_bytes
 from agent.entry import key_bytes
 from agent.errors import Refused
-from cluster.commands.transfer.file_options import UNREAD_TIME, FileOptions
+from cluster.commands.transfer.file_options import ERASED, UNREAD_TIME, FileOptions
 from cluster.commands.transfer.reshaping.places import Places
 from cluster.commands.transfer.reshaping.stage import Reading
 from cluster.commands.transfer.reshaping.times import TimeColumn
@@ -30,7 +30,8 @@ TIME_CHARS_MAX = 60
 class RowReader:
     """A file with the fields `member`, `score` or the board's columns, `at`, `key` and `data`.
 
-    `skipped` counts the records without a score, and `excluded` those of each `--skip-member`.
+    `skipped` counts the records without a score, `erased` those of erased members, and `excluded`
+    those of each `--skip-member`.
     """
 
     def __init__(
@@ -42,6 +43,7 @@ class RowReader:
         options: FileOptions,
     ) -> None:
         self.skipped = 0
+        self.erased = 0
         self.excluded = Counter[str]()
         self._table = table
         self._validator = validator
@@ -64,6 +66,8 @@ class RowReader:
             label = str(record.values.get("member", ""))
             if label in self._options.skip_member:
                 self.excluded[label] += 1
+            elif not label and str(record.values.get(ERASED)).lower() == "true":
+                self.erased += 1
             elif all(map(record.is_blank, self._validator.decimals)):
                 self.skipped += 1
             else:

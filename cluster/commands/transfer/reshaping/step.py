@@ -140,7 +140,7 @@ class Reshaper:
         for problem in problems:
             stage.problems.add(problem)
         source.skipped = rows.skipped
-        source.left_out.update(excluded=rows.excluded.total())
+        source.left_out.update(excluded=rows.excluded.total(), erased=rows.erased)
         self._unseen_members -= {*rows.excluded, *table.records.unread}
         return source
 
