@@ -1,11 +1,12 @@
 // One item on one board: its ranks, history, breakdown, corrections and bans.
 import { call, get, pathOf, usePolled } from "./api.js";
+import { Erased, Erasure } from "./erasure.js";
 import { Choice } from "./fields.js";
 import { Graph } from "./graphs.js";
 import { html, useState } from "./html.js";
 import { Card, ProblemBox, Table } from "./parts.js";
 import { Places, loadPlaces } from "./places.js";
-import { BanForm, Details, Erasure, Standing } from "./player.js";
+import { BanForm, Details, Standing } from "./player.js";
 import { itemLink, nounOf, number, repeats, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
@@ -16,6 +17,7 @@ export function Item({ board, name, caller }) {
   const { definition } = board;
   const [noun, isAdmin] = [nounOf(board), caller.scopes.includes("admin")];
   const [outcome, setOutcome] = useState(null); // of the last change
+  const [erasure, setErasure] = useState(null); // the response, if it was erased from this page
   const query = new URLSearchParams({ board: board.board, member: name });
   const bans = usePolled(async () => (isAdmin ? (await get(`v1/bans?${query}`)).bans : []), EVERY_MS);
   const places = usePolled(() => loadPlaces(name, [board], outcome?.position), EVERY_MS, outcome?.position);
@@ -25,6 +27,7 @@ export function Item({ board, name, caller }) {
     bans.reload();
     return result;
   };
+  if (erasure) return html`<${Erased} name=${name} noun=${noun} response=${erasure} mayReadReceipt />`;
   const windows = definition.rule === "trend" ? [] : definition.windows.filter(repeats);
   return html`
     <p class="back"><a href=${itemLink(board.board, "")}>← ${board.board}</a></p>
@@ -38,7 +41,7 @@ export function Item({ board, name, caller }) {
       <${BanForm} name=${name} noun=${noun} boards=${[board]} change=${change} /><//>`}
     ${isAdmin && caller.boards === "*" && definition.members !== "items" && html`<${Card} title=${`Erase this ${noun}`}>
       <p role="alert"><span class="tag warning">warning</span> This also erases any user with the same ID.</p>
-      <${Erasure} name=${name} noun=${noun} /><//>`}`;
+      <${Erasure} name=${name} noun=${noun} erased=${setErasure} /><//>`}`;
 }
 
 function History({ board: { board, definition }, name, windows, stamp }) {

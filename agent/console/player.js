@@ -4,10 +4,11 @@ import { allBoards } from "./boards.js";
 import { Breakdown } from "./breakdown.js";
 import { Correction } from "./correction.js";
 import { MemberDisqualifications } from "./disqualification.js";
+import { Erased, Erasure } from "./erasure.js";
 import { html, useRef, useState } from "./html.js";
 import { MemberTiers } from "./league.js";
 import { MergeNotice } from "./merges.js";
-import { Card, ForGood, PlayerLink, PlayerSearch, ProblemBox, Reason, Time } from "./parts.js";
+import { Card, PlayerLink, PlayerSearch, ProblemBox, Reason, Time } from "./parts.js";
 import { PastResults, usePast } from "./past.js";
 import { Places, loadPlaces } from "./places.js";
 import { DisplayName, ProfileForm, useProfile } from "./profile.js";
@@ -97,8 +98,9 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
   const load = () => loadProfile(name, isAdmin, position.current);
   const { data, problem, reload } = usePolled(load, EVERY_MS);
   const profile = useProfile(name, boardsOf === "*");
-  if ([problem, profile.problem].some((its) => its?.code === "member_erased")) {
-    return html`<${Erased} name=${name} mayReadReceipt=${isAdmin && boardsOf === "*"} />`;
+  const [erasure, setErasure] = useState(null); // the response, if it was erased from this page
+  if (erasure || [problem, profile.problem].some((its) => its?.code === "member_erased")) {
+    return html`<${Erased} name=${name} noun="player" response=${erasure} mayReadReceipt=${isAdmin && boardsOf === "*"} />`;
   }
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
   // Every change that a part of this view makes goes through here.
@@ -109,24 +111,10 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
     return outcome;
   };
   return html`<${Overview} ...${data} name=${name} profile=${profile} problem=${problem} change=${change}
-    isAdmin=${isAdmin} boardsOf=${boardsOf} mayWrite=${mayWrite} />`;
+    erased=${setErasure} isAdmin=${isAdmin} boardsOf=${boardsOf} mayWrite=${mayWrite} />`;
 }
 
-function Erased({ name, mayReadReceipt }) {
-  const { data: receipt } = usePolled(async () => mayReadReceipt && get(pathOf("members", name)), EVERY_MS);
-  const awaited = receipt && receipt.confirmations.filter((its) => !its.confirmed_at).map((its) => its.agent);
-  return html`<h1><bdi>${name}</bdi></h1>
-    <article>
-      <h2>This player was erased</h2>
-      <p>Its ID cannot be used again, and its rows in final standings have no name.</p>
-      ${receipt && html`<p class="note">Erased: <${Time} at=${receipt.erased_at} />. ${receipt.complete
-        ? "Every agent has deleted the data."
-        : `Not yet confirmed by ${awaited.join(", ") || "every shard"}.`}</p>`}
-      ${receipt?.purge_due_at && html`<p class="note">Removal of the name from the agents' files is due: <${Time} at=${receipt.purge_due_at} />.</p>`}
-    </article>`;
-}
-
-function Overview({ name, boards, places, bans, isOwn, profile, problem, change, isAdmin, boardsOf, mayWrite }) {
+function Overview({ name, boards, places, bans, isOwn, profile, problem, change, erased, isAdmin, boardsOf, mayWrite }) {
   const { ranks } = places;
   const isRanked = ({ board }) => ranks.some((rank) => rank.board === board);
   const ranked = boards.filter(isRanked);
@@ -170,7 +158,7 @@ function Overview({ name, boards, places, bans, isOwn, profile, problem, change,
       <${BanForm} name=${name} noun=${noun} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
     <//>`}
     ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title=${`Erase this ${noun}`}>
-      <${Erasure} name=${name} noun=${noun} /><//>`}
+      <${Erasure} name=${name} noun=${noun} erased=${erased} /><//>`}
     ${bans.history.length > 0 && html`<${History} history=${bans.history} />`}`;
 }
 
@@ -222,31 +210,6 @@ export function BanForm({ name, noun, boards, everywhere, change }) {
     </form>
     <${MergeNotice} merged=${merged} verb="Ban" />
     <${ProblemBox} problem=${ban.problem} />`;
-}
-
-export function Erasure({ name, noun }) {
-  const path = pathOf("members", name);
-  const [merged, setMerged] = useState(null); // as of the preview
-  const [counter, setCounter] = useState(null);
-  const look = async () => {
-    const preview = await (await call("DELETE", `${path}?dry_run=true`)).json();
-    setMerged(preview.merged);
-    setCounter(preview.kept_counter);
-    const boards = Object.keys(preview.cells).filter((board) => !board.startsWith("~"));
-    return [
-      ...boards.map((board) => `all of this ${noun}'s data on ${board}`),
-      "bans and ban history",
-      "the name, which cannot be reused",
-    ];
-  };
-  const erase = async () => {
-    await call("DELETE", path);
-    location.hash = "#/player";
-  };
-  return html`<p>Use erasure for privacy requests. To hide a cheater, use a ban instead.</p>
-    <${MergeNotice} merged=${merged} verb="Erase" />
-    ${counter && html`<p class="note">The counter <bdi>${counter}</bdi> is kept.</p>`}
-    <${ForGood} button=${html`Erase <bdi>${name}</bdi>`} look=${look} change=${erase} />`;
 }
 
 function History({ history }) {

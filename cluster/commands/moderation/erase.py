@@ -97,6 +97,7 @@ def _would(answer: dict[str, Any]) -> str:
         lines.append("  this agent has no data for this member")
     if "kept_counter" in answer:
         lines.append(f"The counter {name} would be kept.")
+    lines.append("Its rows in final standings would keep their rank and score, without the name.")
     lines.append("Its actions on other members would still count, anonymously.")
     lines.append("Nothing was changed.")
     return "\n".join(lines)

@@ -230,10 +230,10 @@ async def test_a_board_is_retired_and_a_player_erased_once_it_was_said_what_is_l
     await expect(page.get_by_text("data on new-cup")).to_be_visible()
     assert (await answer(session, ring["eu"], "GET", "/v1/members/Gone"))[0] == 404
     await page.get_by_role("button", name="Erase Gone").click()
-    await expect(page.get_by_role("heading", level=2)).to_have_text("Banned players")
+    await expect(page.get_by_role("heading", level=2)).to_have_text("This player was erased")
     status, receipt = await answer(session, ring["eu"], "GET", "/v1/members/Gone")
     assert (status, receipt["member"]) == (200, "Gone")
-    await page.goto(f"{ring['eu'].url}/#/player/Gone")
+    await page.reload()
     await expect(page.get_by_role("heading", level=2)).to_have_text("This player was erased")
     await expect(page.get_by_text(re.compile("Every agent has|Not yet confirmed"))).to_be_visible()
     await expect(page.get_by_role("alert")).to_have_count(0)
