@@ -12,7 +12,6 @@ const CORRECTIONS = {
   removed: "The score was removed",
   imported: "A score was imported",
 };
-const ADDITIVE = ["sum", "best", "latest", "distinct"]; // rules whose parts add up to the score
 
 async function loadWindow(board, window, member) {
   const query = new URLSearchParams({ window });
@@ -59,18 +58,8 @@ function ahead({ rank, score, clamped, neighbors }, { order, ties }) {
   return html`<bdi>${other.member}</bdi> with <${Score} row=${other} />${gap && ` (${gap})`}`;
 }
 
-// Integers are added as BigInts, which stay exact beyond 2^53.
-const add = (one, two) => ([one, two].every((each) => Number.isInteger(Number(each)))
-  ? BigInt(one) + BigInt(two)
-  : Number(one) + Number(two));
-
-function byRegion({ rule, parts }) {
-  const regions = new Map();
-  for (const { region, amount } of ADDITIVE.includes(rule) ? parts : []) {
-    if (amount && typeof amount !== "object") regions.set(region, add(regions.get(region) ?? 0, amount));
-  }
-  return [...regions].map(([region, sum]) => `${region ?? "unknown"} ${number(sum)}`).join(", ");
-}
+const byRegion = ({ by_region: shares }) =>
+  shares.map(({ region, amount }) => `${region ?? "other"} ${scoreText(amount)}`).join(", ");
 
 function notesOf({ why, parts, sums, keys, redis }) {
   const notes = why ? [`Not ranked: ${why}.`] : [];

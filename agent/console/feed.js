@@ -58,7 +58,7 @@ function Newest({ board, boards }) {
   }, [loadedAt]);
   if (!finals) return problem ? html`<${ProblemBox} problem=${problem} />` : html`<p>Reading the feed…</p>`;
   const generations = new Map(boards.map((each) => [each.board, each.generation]));
-  const status = (final) => statusOf(final, finals, generations.get(final.board));
+  const status = (final) => statusOf(final, generations.get(final.board));
   // The board view shows only the current generation.
   const window = ({ board: name, window: id, generation, current, version, deleted }) => (!deleted && generation === generations.get(name)
     ? html`<a href=${boardLink(name, { window: id, version: !current && String(version) })}>${windowWords(id)}</a>`
@@ -81,18 +81,15 @@ function Newest({ board, boards }) {
     </article>`;
 }
 
-// An operator's version is a revision if it follows a certified one, which a truncated list may lack.
-function statusOf({ board, window, conflict, current, deleted, generation, mode, version }, finals, boardGeneration) {
+function statusOf({ conflict, current, deleted, generation, mode, revision, version }, boardGeneration) {
   if (deleted) return html`<span class="tag muted">deleted</span>`;
-  const isRevision = finals.some((other) =>
-    other.version < version && other.window === window && other.board === board && other.generation === generation);
   const tags = [
     conflict && ["conflict", "warning"],
     [current ? "current" : "replaced", current ? "" : "muted"],
     version > 0 && [`version ${version}`, "muted"],
-    isRevision && ["revised", "muted"],
+    revision && ["revised", "muted"],
     mode === "deadline" && ["after the deadline", "muted"],
-    mode === "override" && !isRevision && finals.length < PAGE && ["by override", "muted"],
+    mode === "override" && !revision && ["by override", "muted"],
     generation !== boardGeneration && [boardGeneration === undefined ? "board retired" : "before a reset", "muted"],
   ];
   return tags.filter(Boolean).map(([text, kind]) => html`<span class=${`tag ${kind}`}>${text}</span>${" "}`);

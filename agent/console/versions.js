@@ -11,10 +11,10 @@ export const byWords = (name) => (name ? ` by ${name}` : "");
 export function Versions({ view: { board, window }, page: { certificate, history, pending } }) {
   if (!history.length && !pending && certificate.mode !== "override") return null;
   const versions = [certificate, ...history].sort((one, two) => two.version - one.version);
-  const item = ({ version, hash, mode, without, by, reason, certified_at: times }) => {
+  const item = ({ version, hash, mode, revision, without, by, reason, certified_at: times }) => {
     const title = `Version ${version}`;
     let what = `certified${mode === "deadline" ? " after the deadline" : ""}`;
-    if (mode === "override") what = `${version > versions.at(-1).version ? "revised" : "override"}${byWords(by)}`;
+    if (mode === "override") what = `${revision ? "revised" : "override"}${byWords(by)}`;
     const link = boardLink(board, { window, version: version < versions[0].version && String(version) });
     return html`<li key=${`${version} ${hash}`}>
       ${version === certificate.version ? html`<strong>${title}</strong>` : html`<a href=${link}>${title}</a>`}

@@ -7,6 +7,7 @@ much is missing.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import chain, islice
@@ -28,7 +29,7 @@ from agent.crdt.transfer import sliding_slot
 from agent.entry import Score, rfc3339
 from agent.errors import Unavailable
 from agent.projection.expected import read_standings
-from agent.ranks.views import View
+from agent.ranks.views import Ranked, View
 from agent.region.range_reads import prepare_range
 from agent.replica.state import State
 from agent.service.answers import WindowAnswer, answer_from, time_text, window_fields
@@ -70,6 +71,13 @@ class WriterPart(msgspec.Struct):
     name: str | None
     reason: str | msgspec.UnsetType = msgspec.UNSET
     by: str | msgspec.UnsetType = msgspec.UNSET
+
+
+class RegionShare(msgspec.Struct):
+    """What one region contributes to the score. `region` is null for a merge, or if unknown."""
+
+    region: str | None
+    amount: Score
 
 
 class KeyPart(msgspec.Struct):
@@ -151,6 +159,10 @@ class ExplainAnswer(WindowAnswer):
     add up to the score. `more` counts items omitted from `parts` and `keys`. `open_at` lists the
     agents that may still accept entries for the window.
 
+    `by_region` adds up to the score. On a `best` or `latest` board, it has only the region whose
+    entry or correction decides the score. It is empty if there is no score, if the rule has no such
+    shares (`mean`, `unique` and `trend`), or if `more` has `cells`.
+
     Without the `admin` scope, every `reason`, `by` and idempotency key is empty or omitted.
     """
 
@@ -173,6 +185,7 @@ class ExplainAnswer(WindowAnswer):
     tie: TiePart | None
     redis: RedisPart
     lsn: int
+    by_region: list[RegionShare] = msgspec.field(default_factory=list)
 
 
 class _Read(NamedTuple):
@@ -240,6 +253,7 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
         tie=None if standing is None else _tie(board_window, standing),
         redis=_redis(board_window, read, view, problem, hidden=hidden),
         lsn=read.lsn,
+        by_region=[] if "cells" in more else _by_region(state, board, read.parts, counted),
     )
 
 
@@ -361,6 +375,19 @@ def _sums(parts: Sequence[ExplainedCell], amounts: ScoreFormat) -> dict[str, Sco
         if part.amount is not None:
             sums[part.kind] = sums.get(part.kind, 0) + part.amount
     return {kind: _amount(kind, total, amounts) for kind, total in sums.items()}
+
+
+def _by_region(
+    state: State, board: Board, parts: Sequence[ExplainedCell], counted: Standing | Ranked | None
+) -> list[RegionShare]:
+    if counted is None:
+        return []
+    shares = Counter[str | None]()
+    for inc, amount in board.scoring.shares(parts, counted.score, counted.reached_ms):
+        region, _ = _writer(state, inc)
+        shares[region] += amount
+    regions = sorted(shares, key=lambda region: (region is None, region))
+    return [RegionShare(region, board.scoring.format.show(shares[region])) for region in regions]
 
 
 def _amount(kind: str, stored: int, amounts: ScoreFormat) -> Score:

@@ -121,6 +121,7 @@ class Final(FinalVersion):
     mode: str
     members: int
     certified_at: datetime
+    revision: bool = False
     deleted: bool = False
 
     def checked(self, page: FinalPage) -> FinalPage:

@@ -26,6 +26,14 @@ class ScorePart:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RegionShare:
+    """What one region contributes to a score. `region` is None for a merge, or if unknown."""
+
+    region: str | None
+    amount: Value
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CountedKey:
     """An accepted idempotency key. `taken_out`: another region counted it first."""
 
@@ -72,6 +80,7 @@ class Explanation:
 
     why: the reason that it is not ranked, if that is known.
     sums: the total of the parts of each kind.
+    by_region: shares that add up to the score; empty if the rule has none, such as `mean`.
     more: how many items were omitted from `parts` and `keys`.
     open_at: the agents that may still accept entries for the window.
     """
@@ -91,6 +100,7 @@ class Explanation:
     bans: Sequence[ActiveBan]
     open_at: Sequence[str]
     disqualification: Disqualification | None = None
+    by_region: Sequence[RegionShare] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

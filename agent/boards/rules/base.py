@@ -28,6 +28,9 @@ from agent.errors import (
 NOT_NEGATIVE = (0, 2**28 - 1)
 """The default range of scores that are never below zero."""
 
+OVERRIDDEN = "overridden"
+"""The kind of an `ExplainedCell` that a correction has replaced."""
+
 Slots: TypeAlias = Sequence[tuple[bytes, Value]]
 """Cells of one member, as (slot, value)."""
 
@@ -253,6 +256,18 @@ class ScoringRule:
     def part(self, row: Row) -> Sequence[ExplainedCell]:  # noqa: ARG002
         """What one of the cells that count adds."""
         return ()
+
+    def shares(
+        self, parts: Sequence[ExplainedCell], score: int, reached_ms: int | None
+    ) -> list[tuple[int | None, int]]:
+        """(incarnation, amount) pairs that add up to a score; none if it cannot be divided."""
+        if self.additive or self.keeps_actors:
+            return [(part.inc, part.amount) for part in parts if part.amount is not None]
+        if not (self.best_wins or self.last_wins):
+            return []
+        candidates = [part for part in parts if part.amount == score and part.kind != OVERRIDDEN]
+        deciding = min(candidates, key=lambda part: part.at_ms != reached_ms, default=None)
+        return [(None if deciding is None else deciding.inc, score)]
 
     def amount(self, stored: int) -> int:
         """What an entry added, from the number that its record or its result holds."""

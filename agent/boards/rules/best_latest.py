@@ -11,6 +11,7 @@ from typing import TypeAlias
 from agent.boards.rules.adjusted import MERGE_PARTS, adjustment_parts, standing_set_by
 from agent.boards.rules.base import (
     NOT_NEGATIVE,
+    OVERRIDDEN,
     ExplainedCell,
     ScoringRule,
     Settings,
@@ -214,7 +215,7 @@ class Register(ScoringRule):
         ]
         for row in {row.value: row for row in cells}.values():  # an entry may be in two registers
             counts = row.slot == OVERLAY_SLOT or self.standing_in(row.value) == standing
-            parts += [p if counts else p._replace(kind="overridden") for p in self.part(row)]
+            parts += [p if counts else p._replace(kind=OVERRIDDEN) for p in self.part(row)]
         return parts + merges
 
     def part(self, row: Row) -> Sequence[ExplainedCell]:

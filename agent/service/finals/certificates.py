@@ -26,6 +26,7 @@ class CertificateAnswer(msgspec.Struct):
 
     mode: `unanimous`; `deadline` if a majority certified it after the window's `certify_after`; or
         `override` if an operator or the end of a timed review started this version.
+    revision: whether it was started to replace a certified version. Its `mode` is `override`.
     without: the agents that the deadline or the override excluded.
     reason, by, began_at: an override's reason, token name and time. The first two are empty without
         the `admin` scope.
@@ -46,6 +47,7 @@ class CertificateAnswer(msgspec.Struct):
     by: str
     began_at: str | None
     certified_at: dict[str, str]
+    revision: bool = False
     order: Order | UnsetType = UNSET
     score_format: ScoreFormat | UnsetType = UNSET
 
@@ -89,6 +91,7 @@ def certificate_answer(
         reason=caller.private(override.reason) if caller else "",
         by=caller.private(override.by) if caller else "",
         began_at=time_text(override.at_ms),
+        revision=_is_revision(final, certificate, override),
         order=UNSET,
         score_format=UNSET if certificate.score_format.plain else certificate.score_format,
         certified_at={
@@ -97,6 +100,13 @@ def certificate_answer(
             if (other.version, other.hash) == (certificate.version, certificate.hash)
         },
     )
+
+
+def _is_revision(final: Final, certificate: Certificate, override: Override) -> bool:
+    if override.known is not None:
+        return bool(override.known)
+    # Its override has not been replicated here yet, or an older agent wrote it.
+    return any(version < certificate.version for version, _ in final.certificates)
 
 
 def history_of(final: Final, shown: Certificate, caller: Token) -> list[CertificateAnswer]:

@@ -35,6 +35,7 @@ class FeedFinal(msgspec.Struct):
     certified_at: when it was first certified, as far as this agent knows.
     current: false if a newer version has replaced it; that one is also in the feed.
     conflict: as in a page of the standings. Wait for a revision before paying.
+    revision: whether it was started to replace a certified version. Its `mode` is `override`.
     deleted: present and true if its rows were deleted; reading them returns `final_deleted`.
     """
 
@@ -49,6 +50,7 @@ class FeedFinal(msgspec.Struct):
     certified_at: str
     current: bool
     conflict: bool
+    revision: bool = False
     deleted: bool | msgspec.UnsetType = msgspec.UNSET
 
 
@@ -155,5 +157,6 @@ def _item(snapshot: SqliteSnapshot, space: bytes, final: Final, version: int) ->
         certified_at=min(shown.certified_at.values()),
         current=certificate.version == final.lists[0].version,
         conflict=final.conflict,
+        revision=shown.revision,
         deleted=final.is_deleted or msgspec.UNSET,
     )

@@ -260,6 +260,7 @@ def _verified(path: Path, key: str | None) -> dict[str, Any]:
         "window": header.window,
         "version": header.version,
         "mode": header.certificate.mode,
+        "without": header.certificate.without,
         "hash": header.hash,
         "members": header.members,
         "key": end.key,
@@ -271,11 +272,17 @@ def _wrong(path: Path, why: str, hint: str) -> CommandError:
     return CommandError(f"{path}: {safe(why)}", hint)
 
 
+def _label(certificate: dict[str, Any]) -> str:
+    """`revised`, or else the mode. A signed export has only the mode and the excluded agents."""
+    excludes_nobody = certificate["mode"] == "override" and not certificate["without"]
+    return "revised" if certificate.get("revision", excludes_nobody) else certificate["mode"]
+
+
 def _is_right(answer: dict[str, Any]) -> str:
     uncertain = answer.get("uncertain_ranks")
     return (
         f"{safe(answer['board'])} {safe(answer['window'])}, version {answer['version']}"
-        f" ({answer['mode']}): {plural(answer['members'], 'row')}, hash {answer['hash']};"
+        f" ({_label(answer)}): {plural(answer['members'], 'row')}, hash {answer['hash']};"
         " hash and signature are valid"
     ) + (f"; {plural(uncertain, 'uncertain rank')}" if uncertain else "")
 
@@ -290,11 +297,10 @@ def _certificate(answer: dict[str, Any]) -> list[str]:
         signed["agents"] if isinstance(signed["agents"], list) else [f"{signed['agents']} agents"]
     )
     where = f"{answer['board']} {answer['window']} {safe(answer.get('group', ''))}".rstrip()
-    revised = signed["mode"] == "override" and not signed["without"]
     lines = [
         f"{where}: certified, version {signed['version']}, {plural(answer['total'], 'member')}",
         f"hash {signed['hash']}",
-        f"{'revised' if revised else signed['mode']}: agreed by {', '.join(map(safe, agents))}",
+        f"{_label(signed)}: agreed by {', '.join(map(safe, agents))}",
     ]
     if signed["mode"] == "override":
         without = (
@@ -328,7 +334,7 @@ def _other(shown: int, certificate: dict[str, Any]) -> str:
     """One line about another certified version than the one shown."""
     version = certificate["version"]
     how = "current:" if version > shown else "previous:" if version < shown else "conflicting:"
-    return f"{how} version {version}: {certificate['hash']} ({certificate['mode']})"
+    return f"{how} version {version}: {certificate['hash']} ({_label(certificate)})"
 
 
 def _rows(answer: dict[str, Any]) -> Table:

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
+from agent.service.explain import PARTS_MAX
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.regions_rig import REGIONS, Regions, at, path
@@ -152,3 +153,72 @@ async def test_the_command_shows_it_as_tables(regions: Regions) -> None:
     for word in ("score 4, rank 1 of 1", "added", "taken away", "agrees", DAY):
         assert word in text, text
     assert (await line.answers("explain", "shown", "m/ö"))["score"] == 4
+
+
+async def expect_shares(
+    regions: Regions, board: str, member: str, shares: dict[str | None, Any]
+) -> None:
+    """Once the ring has converged, every region reports these shares of the score."""
+    await settled(regions.ring)
+    for name in REGIONS:
+        answer = await regions.send(name, "GET", path("explain", board, member))
+        assert {each["region"]: each["amount"] for each in answer["by_region"]} == shares
+        assert answer["score"] == (sum(shares.values()) if shares else None)
+
+
+@pytest.mark.parametrize("rule", ["best", "latest"])
+async def test_one_region_decides_a_register(regions: Regions, rule: str) -> None:
+    board, member, user = f"shares-{rule}", f"{rule}-guest", f"{rule}-user"
+    entry = path("boards", board, "entries", member)
+    await regions.define(board, rule=rule)
+    imported = {"entries": [{"member": member, "score": 50}]}
+    await regions.send("c", "POST", path("boards", board, "import", "scores"), imported)
+    await expect_shares(regions, board, member, {"c": 50})
+    await regions.write("a", board, member=member, score=100)
+    await expect_shares(regions, board, member, {"a": 100})
+    await regions.send("b", "PUT", entry, {"score": 60_000, "reason": "a typo"})
+    await expect_shares(regions, board, member, {"b": 60_000})
+    await regions.send("c", "PUT", entry, {"score": 100, "reason": "it was right"})
+    await expect_shares(regions, board, member, {"c": 100})
+    await regions.send("b", "DELETE", entry)
+    await expect_shares(regions, board, member, {})
+    await regions.write("a", board, member=member, score=7)
+    await expect_shares(regions, board, member, {"a": 7})
+    await regions.send("a", "POST", path("members", member, "merge"), {"into": user})
+    await expect_shares(regions, board, member, {})
+    await expect_shares(regions, board, user, {"a": 7})
+
+
+async def test_the_shares_of_a_sum_add_up_to_it(regions: Regions) -> None:
+    board, member, user = "shares-sum", "sum-guest", "sum-user"
+    entry = path("boards", board, "entries", member)
+    await regions.define(board, rule="sum", decimals=1)
+    await regions.write("a", board, member=member, add=0.5)
+    await regions.write("b", board, member=member, add=1_000)
+    imported = {"entries": [{"member": member, "score": 50}]}
+    await regions.send("c", "POST", path("boards", board, "import", "scores"), imported)
+    await expect_shares(regions, board, member, {"a": 0.5, "b": 1_000, "c": 50})
+    discount = {"board": board, "member": member, "agent": "b"}
+    await regions.send("a", "POST", path("ring", "discount"), discount)
+    await expect_shares(regions, board, member, {"a": 0.5, "b": 0, "c": 50})
+    await regions.send("c", "PUT", entry, {"score": 20, "reason": "a refund"})
+    # A correction replaces the discount, so its region makes up the whole difference.
+    await expect_shares(regions, board, member, {"a": 0.5, "b": 1_000, "c": -980.5})
+    await regions.write("b", board, member=user, add=3)
+    await regions.send("a", "POST", path("members", member, "merge"), {"into": user})
+    await expect_shares(regions, board, member, {})
+    await expect_shares(regions, board, user, {"b": 3, None: 20})
+    await regions.send("a", "DELETE", path("boards", board, "entries", user))
+    await expect_shares(regions, board, user, {})
+
+
+async def test_shares_include_omitted_parts_and_only_the_best_result(regions: Regions) -> None:
+    kept = {"results": "keep", "windows": [{"name": "day"}]}
+    await regions.define("shares-many", rule="sum", **kept)
+    entries = [{"member": "m", "add": 1, "key": f"k{n}", "at": at()} for n in range(PARTS_MAX + 1)]
+    await regions.send("a", "POST", path("boards", "shares-many", "entries"), {"entries": entries})
+    await expect_shares(regions, "shares-many", "m", {"a": PARTS_MAX + 1})
+    await regions.define("shares-kept", rule="best", **kept)
+    for name, score in (("a", 10), ("b", 30), ("c", 20)):
+        await regions.write(name, "shares-kept", member="m", score=score, key=name, at=at())
+    await expect_shares(regions, "shares-kept", "m", {"b": 30})
