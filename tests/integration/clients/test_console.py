@@ -280,6 +280,10 @@ async def test_a_score_is_set_and_removed(ring, page, session):
     await expect(page.get_by_text(INJECTED)).to_be_visible()
     await page.get_by_label("Remove the score").check()
     await page.get_by_role("button", name="Remove score").click()
+    await expect(page.get_by_role("status")).to_contain_text("points 1, goals 0 → no score")
+    status, _ = await answer(session, ring["eu"], "GET", "/v1/boards/league/entries/Rovers")
+    assert status == 200
+    await page.get_by_role("button", name="Confirm: remove the score").click()
     await expect(page.get_by_text("Not ranked on any board")).to_be_visible()
 
 
