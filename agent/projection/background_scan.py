@@ -1,4 +1,4 @@
-"""Scans a range or a sliding window while the projector goes on following the log."""
+"""Scans a range or a sliding window while the projector continues to follow the log."""
 
 from __future__ import annotations
 

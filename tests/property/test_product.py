@@ -21,7 +21,13 @@ from tests.property.product.steps_changes import (
     Rewind,
     UndoRow,
 )
-from tests.property.product.steps_deployment import Disconnect, Reconnect, TakeBackup, Upgrade
+from tests.property.product.steps_deployment import (
+    Disconnect,
+    Reconnect,
+    SearchArchive,
+    TakeBackup,
+    Upgrade,
+)
 from tests.property.product.steps_moderation import Ban, Erase
 from tests.property.product.steps_scoring import Enter, Merge, SetProfile
 from tests.property.product.windows import ALL, DAY, SLIDING
@@ -118,6 +124,16 @@ async def test_upgrade_recomputes_a_sliding_window_with_an_imported_total(tmp_pa
     }
     boards = [Definition("b", "sum", ("day", SLIDING)), COUNTERS]
     assert await run(History(boards, 2, True, [*steps.items()]), tmp_path, 20) is None
+
+
+async def test_archive_has_the_counter_of_an_erased_member(tmp_path):
+    steps = {
+        3_660: Enter("counters", "dee", 2, at=3_660, key="k"),
+        3_720: Erase("dee"),
+        3_780: SearchArchive(),
+    }
+    history = History([Definition("b", "sum", ("all",)), COUNTERS], 1, False, [*steps.items()])
+    assert await run(history, tmp_path, 20) is None
 
 
 async def test_discounted_entry_leaves_a_concurrently_removed_member_unranked(tmp_path):

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from agent.boards.definition import COUNTERS
 from agent.boards.score_text import to_text
-from cluster.commands.common.api import Api, Command, api_options
+from cluster.commands.common.api import Api, Command, api_options, segment
 from cluster.commands.common.backup_env import credentials_option
 from cluster.commands.common.terminal import (
     CheckError,
@@ -85,7 +86,7 @@ def find(api: Api, board: str, member: str, **options: Any) -> None:
     with _errors(), progress_bar() as progress:
         name_bytes(member, "MEMBER")
         search, document = _open(api, **options)
-        is_erased = bool(_erased(api, [member])) and not _has_items(api, board)
+        is_erased = _is_erased_on(api, board, member)
         results = [] if is_erased else search.results(board, member, progress)
         if not results and not search.has_board(board):
             api.get(f"/v1/boards/{board}")  # raises `unknown_board`
@@ -170,6 +171,21 @@ def _has_items(api: Api, board: str) -> bool:
         return bool(api.get(f"/v1/boards/{board}")["definition"].get("members") == "items")
     except CommandError:  # for example, it was retired; the results then stay omitted
         return False
+
+
+def _is_erased_on(api: Api, board: str, member: str) -> bool:
+    """An erasure applies neither to items nor, unless 0.10.0 made it, to a counter."""
+    if not _erased(api, [member]):
+        return False
+    if board != COUNTERS:
+        return not _has_items(api, board)
+    try:
+        api.get(f"/v1/explain/{COUNTERS}/{segment(member)}")
+    except CommandError as error:
+        if error.document.get("code") != "member_erased":
+            raise
+        return True
+    return False
 
 
 def _erased(api: Api, names: list[str]) -> set[str]:

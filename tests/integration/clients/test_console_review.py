@@ -162,3 +162,67 @@ async def test_winners_of_an_overdue_week_are_named_and_flagged(tmp_path, page):
         await review.get_by_role("button", name="Preview the revision").click()
         await expect(page.get_by_text("Leaves: Evelyn eve (winner)")).to_be_visible()
         await page.goto("about:blank")
+
+
+@pytest.mark.parametrize(("width", "shards"), [(390, 1), (1100, 2)])
+async def test_score_is_corrected_revised_and_paid(tmp_path, page, width, shards):
+    async with running_history(tmp_path, shards) as region:
+        cli, url = Cli(region.ring["a"]), region.urls[0]
+        await region.define("xp", "a", rule="sum", windows=[{"name": "week"}], bands=BANDS)
+        await cli.says(*HOLD)
+        week = await close_week(region, {"bob": 2_500, "ann": 100, "cy": 50, "bot": 60})
+        await page.set_viewport_size({"width": width, "height": 800})
+        await page.goto(f"{url}/#/boards/xp?window={week}")
+        review = page.get_by_role("article", name="Review")
+        await page.get_by_text("Correct a score").click()
+        await page.get_by_label("ID of the player to correct").fill("bob")
+        await page.keyboard.press("Enter")
+        await page.get_by_label("New score").fill("69")
+        await page.get_by_label("Reason", exact=True).fill("a bug")
+        await page.keyboard.press("Enter")
+        await expect(page.get_by_text("2,500 → 69")).to_be_visible()
+        await expect(review).to_contain_text("Revision needed")
+        await expect(review.get_by_role("button", name="Approve version 0")).to_be_hidden()
+
+        await page.goto(f"{url}/#/boards/xp?window={week}&member=bot")
+        await expect(page.get_by_text("Give bot the right score")).to_be_visible()
+        await page.get_by_label("Remove the score instead").check()
+        await page.get_by_label("Reason", exact=True).fill("a test account")
+        await page.get_by_role("button", name="Remove score").click()
+        preview = page.get_by_text("This removes the score of bot")
+        await expect(preview).to_contain_text("60 → no score")
+        explained = await region.send("a", "GET", f"/v1/explain/xp/bot?window={week}")
+        assert explained["score"] == 60
+        await page.get_by_role("button", name="Confirm: remove the score").click()
+
+        await page.get_by_role("button", name="Continue to the revision").click()
+        await expect(page.get_by_text("Gains: ann (winner)")).to_be_in_viewport()
+        await page.get_by_label("Reason for version 1").fill("a bug")
+        await page.keyboard.press("Enter")
+        await review.get_by_role("button", name="Approve version 1").click()
+        await review.get_by_role("button", name="Confirm: pay these winners").click()
+        await expect(review).to_contain_text("Released for payment")
+        await expect(page.get_by_text("Correct a score")).to_be_hidden()
+        await (job := Job(tmp_path, url, url, first=week)).run()
+        assert job.payments() == [("ann", 100), ("bob", 20), ("cy", 20)]
+        await page.goto("about:blank")
+
+
+async def test_revision_by_a_colleague_clears_the_rejected_approval(tmp_path, page):  # noqa: F811
+    async with running_history(tmp_path, 1) as region:
+        cli, url = Cli(region.ring["a"]), region.urls[0]
+        await region.define("xp", "a", rule="sum", windows=[{"name": "week"}], bands=BANDS)
+        await cli.says(*HOLD)
+        week = await close_week(region, HONEST)
+        await page.goto(f"{url}/#/boards/xp?window={week}")
+        review = page.get_by_role("article", name="Review")
+        await review.get_by_role("button", name="Approve version 0").click()
+        await cli.says("disqualify", "xp", week, "ann")
+        await review.get_by_role("button", name="Confirm: pay these winners").click()
+        await expect(review.get_by_role("alert")).to_contain_text("needs a revision")
+
+        await cli.says("certify", "xp", week, "--revise", "--reason", "a bot")
+        approval = review.get_by_role("button", name="Approve version 1")
+        await expect(approval).to_be_visible(timeout=30_000)
+        await expect(review).not_to_contain_text("revision")
+        await page.goto("about:blank")

@@ -21,6 +21,7 @@ from tests.integration.finals.test_revisions import CHAMPION, REGIONS, league, m
 from tests.integration.fixtures.barrier import settled
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.local_ring_rig import members
+from tests.integration.fixtures.payout_rig import APPROVE, REPAIR, Review
 from tests.integration.fixtures.regions_rig import at
 from tests.waiting import eventually
 
@@ -105,6 +106,18 @@ async def test_correction_that_changes_no_prize_needs_a_revision(finals, game, b
     await finals.next_day()
     await feeds_list(finals, board, [1])
     assert (await scores_of(game, board, day))[dee] == 11
+
+
+async def test_guide_gives_bob_the_second_place(finals, game):
+    await finals.board("guide", bands=CHAMPION, review="manual")
+    await finals.play("eu", "guide", {"bob": 2_500, "ann": 100, "cy": 50})
+    await results(finals, game, "guide", day := await finals.next_day())
+    review = Review(finals.ring["us"].url, "guide", day)
+    await review.run(REPAIR)
+    await review.wait_for_revision()
+    await review.run(APPROVE)
+    await pays(finals, game, "guide", day, 1, "ann")
+    assert await scores_of(game, "guide", day) == {"ann": 100, "bob": 69, "cy": 50}
 
 
 async def test_undone_mistake_needs_no_revision(finals, game):
