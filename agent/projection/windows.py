@@ -660,7 +660,10 @@ class MaterialisedWindows:
         """The keys of the sets that receive a window's changes."""
         keys = [window.key] if window.served else []
         filling = window.filling
-        if filling is not None and not self.rebuild_queue.memory.waits(filling.id):
+        if filling is None or self.rebuild_queue.memory.waits(filling.id):
+            return keys
+        # A scan that has yet to begin reads newer cells, and could not remove what is written now.
+        if filling.since is not None or not filling.board_window.is_combined:
             keys.append(filling.key)
             filling.filled = True
         return keys

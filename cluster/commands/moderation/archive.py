@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from agent.boards.definition import COUNTERS
 from agent.boards.score_text import to_text
 from cluster.commands.common.api import Api, Command, api_options, segment
 from cluster.commands.common.backup_env import credentials_option
@@ -175,6 +174,8 @@ def _has_items(api: Api, board: str) -> bool:
 
 def _is_erased_on(api: Api, board: str, member: str) -> bool:
     """An erasure applies neither to items nor, unless 0.10.0 made it, to a counter."""
+    from agent.boards.definition import COUNTERS
+
     if not _erased(api, [member]):
         return False
     if board != COUNTERS:

@@ -77,6 +77,7 @@ async def test_one_agent_certifies_a_closed_window(api: Api) -> None:
         "mode": "unanimous",
         "members": 3,
         "certified_at": said["certified_at"]["eu-1"],
+        "held": False,
     }
     assert "final" not in days[0]
     assert "waits_for" not in days[1]

@@ -11,6 +11,7 @@ from agent.crdt.member_status import Status
 from agent.crdt.slot import Kind, slot_of_one
 from agent.crdt.space import RING_SPACE
 from agent.projection import background_scan, ranges
+from agent.projection.backfill import Backfill
 from agent.projection.background_scan import BackgroundScan
 from agent.region import range_reads
 from agent.replica.features import BUCKETS, FEATURES
@@ -258,6 +259,27 @@ async def test_a_page_that_was_read_before_a_ban_does_not_restore_the_member(api
     may_return.set()
     await reading
     assert "bob" not in [row["member"] for row in (await read(api, THREE_DAYS)).body["entries"]]
+
+
+async def test_a_new_set_gets_no_correction_before_its_scan_begins(api, monkeypatch):
+    """The scan may no longer find that member, and would then leave the score in the set."""
+    await three_days(api, DAYS, {"name": "last:7d"})
+    await scores(api, "last:7d")
+    scan, is_queued = Backfill._scan, asyncio.Event()
+
+    async def postponed(*_):
+        is_queued.set()
+        await asyncio.sleep(0)
+
+    monkeypatch.setattr(Backfill, "_scan", postponed)
+    await play(api, "ann", add=1)
+    await is_queued.wait()
+    await send(api, "PUT", "boards/b/entries/dee", score=50, reason="r")
+    await scores(api, "day")
+    window = api.services.projector.windows.find(("b", "last:7d"))
+    assert not window.filling.filled
+    monkeypatch.setattr(Backfill, "_scan", scan)
+    assert (await scores(api, "last:7d"))["dee"] == 50
 
 
 async def test_an_open_range_reports_its_age_and_a_closed_one_stays_current(api):

@@ -165,7 +165,7 @@ async def test_winners_of_an_overdue_week_are_named_and_flagged(tmp_path, page):
 
 
 @pytest.mark.parametrize(("width", "shards"), [(390, 1), (1100, 2)])
-async def test_score_is_corrected_revised_and_paid(tmp_path, page, width, shards):
+async def test_score_is_corrected_revised_and_paid(tmp_path, page, width, shards):  # noqa: F811
     async with running_history(tmp_path, shards) as region:
         cli, url = Cli(region.ring["a"]), region.urls[0]
         await region.define("xp", "a", rule="sum", windows=[{"name": "week"}], bands=BANDS)
