@@ -15,7 +15,8 @@ def column(field, name="entries"):
 async def play_day(region, scores):
     result = {"key": region.today, "at": region.now}
     entries = [result | {"member": name, "add": score} for name, score in scores.items()]
-    await region.send("a", "POST", "/v1/boards/xp/entries", {"entries": entries})
+    written = await region.send("a", "POST", "/v1/boards/xp/entries", {"entries": entries})
+    await region.send("a", "GET", f"/v1/boards/xp/entries?after={written['position']}")
     return await region.close_day("xp")
 
 
