@@ -162,7 +162,7 @@ async def _with_stored_values(
     services: Services, board_window: BoardWindow, outliers: Outliers
 ) -> Outliers:
     """Add the exact scores and times, which a sort key may lack, from the shards that respond."""
-    if board_window.computed and not any(entry.clamped for entry in outliers.entries):
+    if board_window.computed:
         return outliers
     members = [entry.member.encode() for entry in outliers.entries]
     standings = await services.standings.of(board_window, members)
