@@ -79,8 +79,7 @@ class Contest:
         }[act]
         status, response = await self.finals.ask(region, method, path, body)
         if not self.log:
-            expected = "window_closed" if act in ("correct", "remove") else None
-            assert response.get("code") == expected, (act, response)
+            assert response.get("code") is None, (act, response)
         self.log.append((act, member, region, status))
         if status == 200 and act in ACTS[:9]:
             self.removed[member].add(path)
