@@ -16,12 +16,12 @@ from agent.crdt.space import decode_space
 from agent.errors import TallyringError, words_of
 from agent.finals.expired_bans import ExpiredBans
 from agent.finals.loop import CertifierLoop
+from agent.finals.moderated import moderated_after
 from agent.finals.previews import Previews
 from agent.finals.review_timer import DueWindow, ReviewTimer
 from agent.finals.reviews import Review, Reviews, progress_of
 from agent.finals.shard_calls import SHARD_MODERATED, SHARD_PROGRESS, Moderated, Progress
 from agent.finals.supply import Need
-from agent.finals.unrevisable import moderated_after
 from agent.region.shard_client import Shards
 from agent.retention.changed_boards import ChangedBoards
 from agent.scheduling.agenda import Agenda, Rotation

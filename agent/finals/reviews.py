@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Literal, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from agent.boards.bans import scopes_over
@@ -19,10 +18,10 @@ from agent.crdt.space import BANS_SPACE
 from agent.entry import ERASED_ACTOR
 from agent.errors import Unavailable
 from agent.finals.expired_bans import banned_among
+from agent.finals.moderated import may_change_prizes, misses_correction
 from agent.finals.removed import Effect, has_prize, offers_prizes, scope_of
 from agent.finals.shard_calls import Moderated, Progress
 from agent.finals.steps import gets_final, is_undecided
-from agent.finals.unrevisable import may_be_outdated
 from agent.replica.state import State
 from agent.store.committer import Commit
 from agent.store.lists.list_file import ListReader, StoredList
@@ -116,7 +115,7 @@ class Host(Protocol):
         """Call `removed.revision_effect` with the members of all shards."""
 
     async def moderated(self, shard: int, space: bytes, after: bytes) -> Moderated:
-        """Call `unrevisable.moderated_after` in a shard."""
+        """Call `moderated.moderated_after` in a shard."""
 
 
 def progress_of(state: State, seeds: Sequence[str], spaces: Sequence[bytes]) -> Progress:
@@ -234,25 +233,21 @@ class Reviews:
         return is_same or (since is not None and last.number > since)
 
     async def _is_outdated(self, space: bytes, final: Final, shards: int) -> bool:
-        """The first dry run decides most windows. The others need to know who was moderated."""
+        """A dry run decides most windows. The others need to know who was moderated."""
         host, state = self._host, self._host.state()
         board_window = state.catalog.window_of(space) if gets_final(space, state) else None
-        if board_window is None:
-            return await self._may_be_outdated(space, final, await self._moderated(space, shards))
         pages, moderated = None, None
-        if final.excluded:  # the late entries of excluded agents are no moderator's act
+        if board_window and final.excluded:  # their late entries are no moderator's act
             pages = await self._moderated(space, shards)
             acts = (each for its in pages for each in (its.totals, its.reinstated, its.corrected))
             moderated = set[bytes]().union(*acts)
-        effect = await host.revision_effect(board_window, final, moderated)
-        if effect is not Effect.SCORES:
-            return effect is Effect.PRIZES
+        if board_window:
+            effect = await host.revision_effect(board_window, final, moderated)
+            if effect is not Effect.SCORES:
+                return effect is Effect.PRIZES
         if pages is None:
             pages = await self._moderated(space, shards)
-        corrected = {member for page in pages for member in page.corrected}
-        if not corrected:
-            return False
-        return await host.revision_effect(board_window, final, corrected) is not Effect.NOTHING
+        return await self._misses_act(space, final, pages, has_dry_run=board_window is not None)
 
     async def _moderated(self, space: bytes, shards: int) -> list[Moderated]:
         pages = list[Moderated]()
@@ -263,12 +258,22 @@ class Reviews:
                 after = pages[-1].last
         return pages
 
-    async def _may_be_outdated(
-        self, space: bytes, final: Final, pages: Sequence[Moderated]
+    async def _misses_act(
+        self, space: bytes, final: Final, pages: Sequence[Moderated], *, has_dry_run: bool
     ) -> bool:
-        host = self._host
-        bans, expired = host.state().bans, await host.expired_bans(space, final)
-        check = partial(may_be_outdated, space=space, bans=bans, expired=expired, pages=pages)
+        """Whether the list misses a correction or, without a dry run, any act that may count."""
+        host, scope = self._host, scope_of(space)
+        expired, state = await host.expired_bans(space, final), host.state()
+        is_erased = state.erased.in_space(space).closed
+
+        def is_banned(member: bytes) -> bool:
+            return state.bans.hides(member, scope) or member in expired
+
+        def check(reader: ListReader) -> bool:
+            if misses_correction(reader, pages, lambda each: is_banned(each) or is_erased(each)):
+                return True
+            return not has_dry_run and may_change_prizes(reader, pages, is_banned)
+
         if (is_outdated := await host.read_list(_list_of(space, final), check)) is None:
             raise Unavailable("busy", "the list is being fetched")
         return is_outdated

@@ -108,7 +108,7 @@ class Progress(NamedTuple):
 
 
 class Moderated(NamedTuple):
-    """A page of a window's members; see unrevisable.py.
+    """A page of a window's members; see moderated.py.
 
     totals: the scores of those with a correction, retraction or discount; None for no score.
     last: the member to continue after; None at the end.

@@ -13,7 +13,7 @@ from functools import partial
 
 from agent.errors import Conflict, TooLarge
 from agent.finals.erased_bans import rescored_disqualifications
-from agent.finals.unrevisable import rescored
+from agent.finals.moderated import rescored
 from agent.region.shard_client import ShardCall
 from agent.service.services import Services
 from agent.store.reads import Snapshot

@@ -12,7 +12,7 @@ import pytest
 
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import WindowSpec
-from agent.finals import unrevisable
+from agent.finals import moderated
 from agent.store.lists.marks import final_in
 from tests.property.test_simulator_timer import PLACES, ROUND_MS, rounds
 from tests.simulator import events as ev
@@ -86,7 +86,7 @@ def test_correction_concurrent_with_an_approval_is_late():
 
 
 def test_release_that_ignores_corrections_is_detected(monkeypatch):
-    monkeypatch.setattr(unrevisable, "_correction_in", lambda _cells: None)
+    monkeypatch.setattr(moderated, "_correction_in", lambda _cells: None)
     assert any("without the correction" in str(run(seed, "manual")[0].problems) for seed in SEEDS)
     assert any(first_paid(run(seed, "10m")[0]) == CERTIFIED for seed in SEEDS)
 

@@ -39,6 +39,7 @@ from agent.finals.certifier import Certifier
 from agent.finals.changes import FinalChanges
 from agent.finals.drafting import draft_of, merged_list
 from agent.finals.expired_bans import expired_bans_in
+from agent.finals.moderated import moderated_after
 from agent.finals.parts import WindowShare, basis_of, part_of
 from agent.finals.progress import Progresses
 from agent.finals.removed import Effect, revision_effect
@@ -48,7 +49,6 @@ from agent.finals.shard_calls import BoardReport, LateCount, Moderated, PartQuer
 from agent.finals.standings import Ordered, Summed, summed
 from agent.finals.steps import Copied, CopyStandings, PendingWindow
 from agent.finals.supply import Need
-from agent.finals.unrevisable import moderated_after
 from agent.replica.final_marks import AddMarks, MarkUnchanged, OverrideFinal, SetFinalMark
 from agent.replica.moderation import ContinueBans
 from agent.replica.operation import Operation

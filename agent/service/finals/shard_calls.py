@@ -7,10 +7,10 @@ from agent.finals import shard_calls as calls
 from agent.finals.conversion import converter
 from agent.finals.conversion.certificates import OldWindow
 from agent.finals.conversion.rows import OldRows
+from agent.finals.moderated import moderated_after
 from agent.finals.parts import WindowShare
 from agent.finals.reviews import progress_of
 from agent.finals.standings import Late
-from agent.finals.unrevisable import moderated_after
 from agent.scheduling.agenda import Revision
 from agent.service.services import Services
 from agent.store.lists.list_file import StoredList

@@ -1,13 +1,14 @@
-"""Checks a held window that its board no longer has, as after a reset.
+"""Finds moderators' acts in the cells of a held window, and compares them with its list.
 
-A dry run would need the old definition. The cells remain, however, and show moderators' acts.
+This tells a correction from other changes of a score. It also replaces the dry run of a window that
+its board no longer has, as after a reset, because a dry run would need the old definition.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
-from agent.boards.bans import Bans, ban_key, ban_of, scopes_over
+from agent.boards.bans import ban_key, ban_of, scopes_over
 from agent.boards.rules.base import Slots
 from agent.crdt.adjustment import ADJUSTMENT_SLOT, OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.discount import DISCOUNT_PREFIX
@@ -67,30 +68,28 @@ def moderated_after(snapshot: Snapshot, space: bytes, after: bytes) -> Moderated
     )
 
 
-def may_be_outdated(
-    reader: ListReader,
-    space: bytes,
-    bans: Bans,
-    expired: Collection[bytes],
-    pages: Sequence[Moderated],
+def misses_correction(
+    reader: ListReader, pages: Sequence[Moderated], is_hidden: Callable[[bytes], bool]
 ) -> bool:
-    """Whether a list misses a moderator's act, or has a banned winner.
-
-    If it offers no prizes, only corrections count.
-    """
-    scope = scope_of(space)
-
-    def is_banned(member: bytes) -> bool:
-        return bans.hides(member, scope) or member in expired
-
-    has_prizes = offers_prizes(reader)
+    """Whether a list has another score for a corrected member, or only one of them has a score."""
     for page in pages:
-        listed = {member: row.score for member, row in reader.find_all(page.totals)}
-        for member in page.totals if has_prizes else page.corrected:
-            if member in listed and listed[member] != page.totals[member]:
-                return True
-        entering = [member for member in page.corrected if page.totals.get(member) is not None]
-        entering += page.reinstated if has_prizes else []
-        if any(not is_banned(member) and not reader.find(member) for member in entering):
+        # A shard of 0.10.0 reports no scores of corrected members.
+        scores = {member: page.totals[member] for member in page.totals.keys() & page.corrected}
+        listed = {member: row.score for member, row in reader.find_all(scores)}
+        if any(listed.get(each) != scores[each] and not is_hidden(each) for each in scores):
             return True
-    return bool(bans or expired) and has_removed_winner(reader, is_banned, unpaced)
+    return False
+
+
+def may_change_prizes(
+    reader: ListReader, pages: Sequence[Moderated], is_banned: Callable[[bytes], bool]
+) -> bool:
+    """Whether a list misses a retraction, discount or reinstatement, or has a banned winner."""
+    if not offers_prizes(reader):
+        return False
+    for page in pages:
+        if any(row.score != page.totals[member] for member, row in reader.find_all(page.totals)):
+            return True
+        if any(not is_banned(each) and not reader.find(each) for each in page.reinstated):
+            return True
+    return has_removed_winner(reader, is_banned, unpaced)
