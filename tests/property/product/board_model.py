@@ -144,16 +144,17 @@ class Board:
         finals = {each: self.table(each).finals for each in self.windows.values()}
         return [window for window, its in finals.items() if its and its[-1].is_held]
 
-    def has_merge_after_close(self, window):
-        """Whether a merge has moved scores of a closed day in the sliding window alone.
+    def has_changed_bucket(self, window):
+        """Whether a merge or an undone import has changed a closed day only as a bucket.
 
         A bucket does not keep those apart from its member's own, as a correction would need.
         """
         table, *buckets = self.changeable_tables(window)
         return any(
-            len(score.moved) != len(table.score(member).moved)
+            (len(score.moved), len(score.history)) != (len(own.moved), len(own.history))
             for bucket in buckets
             for member, score in bucket.scores.items()
+            for own in [table.scores.get(member, new_score(member, self.definition))]
         )
 
     def needs_repair(self, window):

@@ -336,7 +336,7 @@ class Rewind(Step):
         backups = [model.backups.get(time) for time in (self.start, self.end)]
         require(all(each and identity in each.scores for each in backups))
         require(all(each.shards == model.shards[model.home] for each in backups))
-        require(not any(map(board.has_merge_after_close, board.held_windows())))
+        require(not any(map(board.has_changed_bucket, board.held_windows())))
         model.rewound_at[self.board] = model.now
         windows = board.open_windows(model.now)
         if board.has_only_buckets:

@@ -7,7 +7,7 @@ from tests.property.product.scores import Result, pooled
 from tests.property.product.standings import Seat
 from tests.property.product.step import USERS, Step, step
 from tests.property.product.steps_scoring import Enter
-from tests.property.product.windows import sliding_days
+from tests.property.product.windows import ALL, sliding_days
 
 
 def _window(board, window_id):
@@ -135,6 +135,8 @@ class Erase(Step):
         for board in model.boards.values():
             if not board.definition.has_items:
                 model.bans.discard((self.member, board.name))
+            if board.definition.is_counters:  # the counter stays, but nothing hides it any more
+                board.table(ALL).disqualified.discard(self.member)
         model.note("erasures", member=self.member)
 
     async def send(self, ring, model):
@@ -241,7 +243,7 @@ class Repair(Step):
         require(self.window in board.tables and board.tables[self.window].finals)
         require(model.home not in model.old_regions and not board.is_erased(self.member))
         window, table = board.windows[self.window], board.tables[self.window]
-        require(not board.has_merge_after_close(window))
+        require(not board.has_changed_bucket(window))
         if not table.finals[-1].is_held:
             raise RejectedError("window_closed")
         if model.old_regions:
