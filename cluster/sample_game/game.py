@@ -17,6 +17,7 @@ from typing import Any
 import aiohttp
 
 from agent.errors import first_error
+from agent.gossip.peer_connection import DOWN_S
 from cluster.local_ring.agent import LocalAgent
 from cluster.local_ring.ring import LocalRing, RingError
 from cluster.sample_game.league import TROPHY_BOARD, overtake, start_league, until_complete, win
@@ -32,7 +33,8 @@ PLAYERS = (
 )
 PAUSE_S = 0.25  # after each write
 ANSWER_S = 5.0
-AWAY_S = 20.0  # after which a region that has died is started again
+# A killed region restarts after this time. Its peer suggests a fix only after DOWN_S.
+AWAY_S = DOWN_S + 30
 LOOK_S = 0.5
 # By default, a ring of two agents closes no window in its first ten minutes.
 SETTINGS: dict[str, dict[str, Any]] = {
