@@ -65,6 +65,12 @@ COMPARISON = Query(
     "The `changes.id` of an earlier dry run, to wait for its result instead of starting another.",
 )
 PREVIEW = Query("preview", "boolean", "Validate and show the change without applying it.", False)
+IF_LOSSES = Query(
+    "if_losses",
+    "string",
+    "The `losses.tag` of a preview. Apply the change only if it still has those losses; otherwise"
+    " 409.",
+)
 SHARD = Query("shard", "integer", "On a sharded ring, address only this shard.")
 GENERATION = Query("generation", "integer", "Board generation. Defaults to the current one.")
 STORED_GENERATION = Query(

@@ -424,7 +424,8 @@ def _slidings(
     return tuple(slidings)
 
 
-def _place(board: Board, space: bytes, window_id: str) -> BoardWindow | None:
+def window_in(board: Board, space: bytes, window_id: str) -> BoardWindow | None:
+    """The window of a board that a space belongs to; None if its definition has none."""
     name = name_of_id(window_id)
     for counted in board.counted:
         if counted.series.name == name and space.startswith(counted.prefix):
@@ -518,7 +519,7 @@ class Catalog:
         decoded = None if is_own(space) else decode_space(space)
         name = "" if decoded is None else decoded.board
         board = self._boards.get(name)
-        board_window = _place(board, space, decoded.window) if board and decoded else None
+        board_window = window_in(board, space, decoded.window) if board and decoded else None
         self._by_space[space] = name, board, board_window
         return board_window
 

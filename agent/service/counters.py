@@ -27,7 +27,8 @@ class CounterAnswer(msgspec.Struct):
     """A counter's value, which is 0 if it was never written.
 
     The response to a single write includes `position`. `duplicate` and `counted_at` are present if
-    the idempotency key was already used. The response to a read includes `origin`.
+    the idempotency key was already used. The response to a read includes `origin`, and `exists`,
+    which is false if the counter was never written or was deleted.
     """
 
     name: str
@@ -38,6 +39,7 @@ class CounterAnswer(msgspec.Struct):
     duplicate: bool | UnsetType = UNSET
     counted_at: str | UnsetType = UNSET
     origin: Origin | UnsetType = UNSET
+    exists: bool | UnsetType = UNSET
 
 
 class CountersAnswer(msgspec.Struct):
@@ -111,7 +113,8 @@ async def read_counter(context: Context, request: ReadCounter) -> CounterAnswer:
     key = (board.space, member)
     total = await services.async_store.read(lambda snapshot: snapshot.total_checked(key))
     value = 0 if total is None else saturated(total.score)
-    return CounterAnswer(name, value, *fresh, origin=services.origin(board))
+    exists = board.scoring.standing(total) is not None
+    return CounterAnswer(name, value, *fresh, origin=services.origin(board), exists=exists)
 
 
 class CounterValue(msgspec.Struct):

@@ -18,7 +18,7 @@ from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_
 from agent.service.boards.descriptions import BoardAnswer, describe, full
 from agent.service.boards.field_changes import field_changes, removed_fields
 from agent.service.boards.losses.assessment import Assessment, assess
-from agent.service.boards.losses.guard import check_lossless
+from agent.service.boards.losses.guard import check_as_previewed, check_lossless, losses_tag
 from agent.service.boards.losses.statement import Losses
 from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import preview
@@ -45,14 +45,16 @@ class RetiredAnswer(msgspec.Struct):
 SHARD_KEYS_SHUT = ShardCall("keys_shut", str, bool)
 
 
-class BoardChange(Request, kw_only=True):
+class BoardChange(Request, kw_only=True, omit_defaults=True):
     """The board to change.
 
     expected: fail with `board_conflict` unless the board has one of these tags. `*` matches any.
+    if_losses: likewise unless the change still has the `losses.tag` of its preview.
     """
 
     board: str
     expected: frozenset[str] | None = None
+    if_losses: str | None = None
 
 
 class DefineBoard(BoardChange):
@@ -77,7 +79,7 @@ async def define_board(context: Context, request: DefineBoard) -> BoardAnswer:
         if before is not None and before.definition is not None:
             outcome = await _redefine(services, before, definition, request, is_lossless=True)
         else:
-            outcome = await _apply(services, Create(name, definition), is_preview=request.preview)
+            outcome = await _apply(services, Create(name, definition), request)
             if not outcome.changed:
                 continue
         if outcome is not None:
@@ -105,7 +107,7 @@ async def create_board(context: Context, request: CreateBoard) -> BoardAnswer:
     """
     services, name = context.services, _checked_name(request.board)
     change = Create(name, _checked(services, name, request.definition))
-    answer = _board_answer(services, await _apply(services, change, is_preview=request.preview))
+    answer = _board_answer(services, await _apply(services, change, request))
     answer.created = answer.changed  # even if a concurrent change has retired the board first
     return answer
 
@@ -143,7 +145,7 @@ async def _redefine(
     """Replace one version of a board's definition; None if another change has replaced it."""
     change = Define(board.name, definition, frozenset({tag_of(board)}))
     try:
-        return await _apply(services, change, is_preview=request.preview, is_lossless=is_lossless)
+        return await _apply(services, change, request, is_lossless=is_lossless)
     except Conflict:
         current = services.queue.state.catalog.find(board.name)
         if current is not None and tag_of(current) == tag_of(board):
@@ -166,7 +168,7 @@ async def reset_board(context: Context, request: ResetBoard) -> BoardAnswer:
         definition = _checked(context.services, name, definition)
     opens_keys = any(await SHARD_KEYS_SHUT.ask_others(context.services.shards, name))
     change = Reset(name, definition, request.expected, opens_keys)
-    outcome = await _apply(context.services, change, is_preview=request.preview)
+    outcome = await _apply(context.services, change, request)
     return _board_answer(context.services, outcome)
 
 
@@ -189,7 +191,7 @@ async def retire_board(context: Context, request: RetireBoard) -> RetiredAnswer:
     Until it is deleted, its scores can be listed by `generation`.
     """
     change = Retire(request.board, request.expected)
-    outcome = await _apply(context.services, change, is_preview=request.preview)
+    outcome = await _apply(context.services, change, request)
     return RetiredAnswer(
         request.board,
         retired=not request.preview,
@@ -214,8 +216,8 @@ class _Outcome(NamedTuple):
 async def _apply(
     services: Services,
     change: Define | Reset | Retire,
+    request: CreateBoard | DefineBoard | UpdateBoard | ResetBoard | RetireBoard,
     *,
-    is_preview: bool,
     is_lossless: bool = False,
 ) -> _Outcome:
     """Check a change, state its losses, and store it unless it is a preview.
@@ -223,6 +225,7 @@ async def _apply(
     Args:
         is_lossless: reject the change if it has losses.
     """
+    is_preview = request.preview
     current = services.queue.state.catalog.find(change.board)
     proposed, changed = preview(services, change)
     if changed and isinstance(change, Define) and current and current.definition:
@@ -232,6 +235,8 @@ async def _apply(
     if is_lossless and current is not None:
         check_lossless(current, proposed.board(change.board), assessment.losses)
     before = services.queue.state.catalog
+    if isinstance(request, BoardChange) and request.if_losses is not None:
+        check_as_previewed(before.find(change.board), assessment.losses, request.if_losses)
     if is_preview:
         after, changed = preview(services, change)
     else:
@@ -239,6 +244,8 @@ async def _apply(
         after, changed = receipt.state.catalog, bool(receipt.changed)
     if not changed:  # a concurrent request may have made the same change during the assessment
         assessment = Assessment()
+    if is_preview:
+        assessment.losses.tag = losses_tag(current, assessment.losses)
     # Hiding scores is the purpose of a reset or a retirement, but a side effect of a definition.
     warnings = [
         loss.message

@@ -16,7 +16,7 @@ from cluster.commands.board.corrections import remove_score, set_score
 from cluster.commands.board.delete import delete
 from cluster.commands.board.export import export_board
 from cluster.commands.board.import_options import import_board
-from cluster.commands.board.losses import loss_lines, may_lose, warn
+from cluster.commands.board.losses import as_confirmed, loss_lines, may_lose, warn
 from cluster.commands.board.rewind_options import rewind
 from cluster.commands.board.tier_option import TIER_OPTION, add_tiers
 from cluster.commands.common.api import Api, Command, api_options, segment
@@ -257,7 +257,7 @@ def create(api: Api, name: str, dry_run: bool, **options: Any) -> None:
     path, definition = f"/v1/boards/{segment(name)}", _definition(**options)
 
     def send(query: dict[str, str]) -> dict[str, Any]:
-        if query:
+        if query == PREVIEW:
             return _preview_creation(api, name, definition)
         return api.send("POST", path, definition)
 
@@ -372,7 +372,7 @@ def _change(
             warn(planned, api.as_json)
             confirm(_changed(planned, True))
             confirmed = planned
-    answer = send(PREVIEW if dry_run else {})
+    answer = send(PREVIEW if dry_run else as_confirmed(confirmed))
     warn(answer, api.as_json, confirmed)
     return answer
 
@@ -404,7 +404,7 @@ def reset(api: Api, name: str, dry_run: bool, **options: Any) -> None:
             _show_dry_run(api, name, text, planned)
             return
         confirm(text)
-    answer = api.send("POST", path, definition)
+    answer = api.send("POST", path, definition, as_confirmed(planned))
     warn(answer, api.as_json, planned)
     api.show(answer, lambda: _changed(answer, False))
 
@@ -447,7 +447,7 @@ def retire(api: Api, name: str, dry_run: bool) -> None:
             _show_dry_run(api, name, text, planned)
             return
         confirm(text)
-    answer = api.send("DELETE", path)
+    answer = api.send("DELETE", path, None, as_confirmed(planned))
     warn(answer, api.as_json, planned)
     api.show(answer, lambda: f"{name}: retired")
 

@@ -18,6 +18,12 @@ def may_lose(planned: dict[str, Any]) -> bool:
     return bool(_messages(planned))
 
 
+def as_confirmed(planned: dict[str, Any] | None) -> dict[str, str]:
+    """The query with which the agent rejects a change if its confirmed preview is outdated."""
+    tag = (planned or {}).get("losses", {}).get("tag")
+    return {"if_losses": tag} if tag else {}
+
+
 def loss_lines(answer: dict[str, Any]) -> list[str]:
     """A preview's losses, one per line, and how to keep a copy. Empty after a real change."""
     if not answer.get("preview") or not may_lose(answer):

@@ -110,8 +110,9 @@ async def test_reset_and_retire(api: Api) -> None:
     assert (other.body["generation"], other.body["definition"]["rule"]) == (2, "best")
     planned = await api.call("DELETE", "/v1/boards/season?preview=true")
     same = {"board": "season", "losses": {"items": [], "unknown_shards": [], "advice": []}}
+    tag = planned.body["losses"].pop("tag")
     assert planned.body == same | {"retired": False, "preview": True}
-    retired = await api.call("DELETE", "/v1/boards/season")
+    retired = await api.call("DELETE", f"/v1/boards/season?if_losses={tag}")
     assert retired.body == same | {"retired": True}
     gone = await api.post("/v1/boards/season/entries", {"member": "m", "score": 5})
     assert (gone.status, gone.code) == (404, "board_retired")

@@ -44,8 +44,11 @@ async def run(ring, *line):
     return await Cli(ring["eu"]).answers(*line, "--token", "boss")
 
 
-async def in_terminal(ring, reply, *line, who="boss"):
-    """Run a command on a pseudo-terminal; returns its exit code and what it displayed."""
+async def in_terminal(ring, reply, *line, who="boss", meanwhile=()):
+    """Run a command on a pseudo-terminal; returns its exit code and what it displayed.
+
+    meanwhile: another command, which runs between the question and the reply.
+    """
     keyboard, terminal = pty.openpty()
     with os.fdopen(keyboard, "r+b", buffering=0) as screen:
         process = await asyncio.create_subprocess_exec(
@@ -56,8 +59,12 @@ async def in_terminal(ring, reply, *line, who="boss"):
             stderr=terminal,
         )
         os.close(terminal)
-        screen.write(f"{reply}\n".encode())
         shown = b""
+        if meanwhile:
+            while QUESTION.encode() not in shown:
+                shown += await asyncio.to_thread(screen.read, 4096)
+            await run(ring, *meanwhile)
+        screen.write(f"{reply}\n".encode())
         try:
             while chunk := await asyncio.to_thread(screen.read, 4096):
                 shown += chunk
@@ -91,6 +98,17 @@ async def test_set_score_changes_only_the_named_window(ring):
     assert (code, QUESTION in shown, await scores(ring, "xp")) == (0, False, (4000, 10))
     explained = await Cli(ring["eu"]).says("explain", "xp", "ann", "--window=all", "--token=boss")
     assert "by only-admin: refund" in explained
+
+
+@pytest.mark.parametrize("command", [["retire"], ["reset"], ["update", "--remove-window=all"]])
+async def test_confirmation_of_an_outdated_preview_changes_nothing(ring, command):
+    board = f"outdated-{command[0]}"
+    await board_with_history(ring, board)
+    line = ("board", *command, board)
+    code, shown = await in_terminal(ring, "y", *line, meanwhile=("add", board, "bob", 1))
+    assert (code, "board_conflict" in shown, await scores(ring, board)) == (1, True, (5010, 10))
+    code, shown = await in_terminal(ring, "y", *line)
+    assert (code, "all (2 members)" in shown) == (0, True)
 
 
 async def test_delete_asks_in_a_terminal(ring):

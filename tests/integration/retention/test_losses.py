@@ -9,11 +9,14 @@ import pytest
 
 from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
-from agent.errors import Unavailable
+from agent.errors import Conflict, Unavailable
 from agent.replica.entries import Write
 from agent.service.boards.definitions import reset_board, retire_board
 from agent.service.boards.deletion import delete_board
 from agent.service.boards.losses import assessment, inventory
+from agent.service.corrections import remove_score
+from agent.service.finals.review import Approval, approve_final
+from agent.service.finals.standings import show_final
 from tests.integration.fixtures.deletion_rig import LEAGUE, one_region
 
 pytestmark = pytest.mark.virtual_time
@@ -72,6 +75,59 @@ async def test_lower_keep_warns_of_deleted_and_of_earlier_expiring_windows(regio
         repeated = await region.define("xp", harmless)
         assert repeated.losses.items == []
         assert not repeated.warnings
+
+
+async def test_lower_keep_deletes_no_window_that_its_review_retains(region):
+    await region.define("xp", DAY)
+    await play_days(region, 1)
+    await region.define("xp", DAY, review="manual")
+    await play_days(region, 2)
+    await region.wait(days=3)
+    window = {"board": "xp", "window": "day:2026-12-02"}
+    final = await region.call(show_final, **window)
+    await region.call(approve_final, approval=Approval(final.page.certificate.hash), **window)
+    losses = by_kind(await region.define("xp", DAY | {"keep": "1d"}, review="manual"))
+    assert span(losses["scores", "deleted"]) == ("day:2026-12-01", "day:2026-12-01", 1)
+    assert span(losses["scores", "shortened"]) == ("day:2026-12-02", "day:2026-12-03", 2)
+
+    await region.wait(days=0.5)
+    assert await region.scored("xp") == {(0, "day:2026-12-02"), (0, "day:2026-12-03")}
+    await region.wait(days=1)
+    assert await region.scored("xp") == {(0, "day:2026-12-03")}
+
+
+async def test_member_with_a_removed_score_is_not_counted(region):
+    await region.define("xp", ALL)
+    await region.play("xp", PLAYERS)
+    await region.call(remove_score, board="xp", member="p1")
+    planned = await region.call(reset_board, board="xp", preview=True)
+    assert by_kind(planned)["scores", "hidden"].members_min == len(PLAYERS) - 1
+
+
+@pytest.mark.parametrize("action", [reset_board, retire_board])
+async def test_change_is_rejected_once_its_preview_is_outdated(region, action):
+    async def previewed_tag():
+        return (await region.call(action, board="xp", preview=True)).losses.tag
+
+    async def assert_rejected(tag):
+        with pytest.raises(Conflict) as raised:
+            await region.call(action, board="xp", if_losses=tag)
+        assert raised.value.code == "board_conflict"
+
+    await region.define("xp", ALL)
+    for member in PLAYERS:  # of both shards
+        tag = await previewed_tag()
+        await region.play("xp", {member: 1})
+        await assert_rejected(tag)
+    tag = await previewed_tag()
+    await region.define("xp", ALL, public=True)
+    await assert_rejected(tag)
+
+    await region.play("xp", {f"early{number}": 1 for number in range(188)})
+    tag = await previewed_tag()
+    await region.play("xp", {"late": 1})  # a growing board can still be changed
+    done = await region.call(action, board="xp", if_losses=tag)
+    assert by_kind(done)["scores", "hidden"].members_min == 201
 
 
 async def test_options_that_lose_data_are_stated(region):

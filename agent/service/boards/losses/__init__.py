@@ -9,5 +9,5 @@ that makes it. The API returns it, and the CLI and the console only display its 
    options.py the losses that belong to no window, such as a league's tiers.
 
 Start with assessment.py, which runs these steps. statement.py has the types of the response.
-guard.py rejects a complete definition that has losses.
+guard.py rejects a complete definition that has losses, and a change whose preview is outdated.
 """

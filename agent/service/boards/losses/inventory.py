@@ -5,14 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from itertools import chain, islice
 from typing import NamedTuple, TypeAlias, TypeVar
 
+from agent.boards.catalog import window_in
 from agent.boards.leagues import BoardLeague
 from agent.boards.windows.spec import name_of_id
 from agent.crdt.group import DIVISIONS_MEMBER
 from agent.crdt.space import board_prefix, decode_space, shape_prefix
 from agent.errors import Refused
+from agent.projection.name_scan import scan_by_name
+from agent.projection.policy import policy_of
 from agent.region.shard_client import ShardCall
+from agent.service.boards.generations import as_exported
 from agent.service.services import Services
 from agent.service.stored_tiers import SHARD_COUNT, TierScan
 from agent.store.snapshot import SqliteSnapshot
@@ -159,9 +164,30 @@ async def _spaces_here(services: Services, board: str) -> list[bytes]:
 
 @SHARD_MEMBERS
 async def _members_here(services: Services, spaces: list[bytes]) -> list[int]:
-    def count(snapshot: SqliteSnapshot, space: bytes) -> int:
-        # A sketch and the open divisions are stored under a name that is no member's.
-        pseudo_members = len(snapshot.rows_of_member(space, DIVISIONS_MEMBER, 1))
-        return snapshot.count_members(space, MEMBERS_MAX + pseudo_members) - pseudo_members
+    now_ms = services.board_now_ms()
+    return await services.async_store.read(
+        lambda snapshot: [_count_scored(snapshot, space, now_ms) for space in spaces]
+    )
 
-    return await services.async_store.read(lambda view: [count(view, each) for each in spaces])
+
+def _count_scored(snapshot: SqliteSnapshot, space: bytes, now_ms: int) -> int:
+    """The members that an export with banned ones would list, up to MEMBERS_MAX.
+
+    A count of the stored names would be too high: an erased member leaves its seat in a division,
+    and a removed score leaves its cells. Scores that no definition describes count as 0.
+    """
+    decoded = decode_space(space)
+    assert decoded is not None
+    board = snapshot.state.catalog.find(decoded.board)
+    exported = None if board is None else as_exported(board, decoded.generation)
+    board_window = None if exported is None else window_in(exported, space, decoded.window)
+    if board_window is None or board_window.board.scoring.sketched:
+        return 0
+    policy = policy_of(snapshot.state)
+    rows = chain.from_iterable(scan_by_name(snapshot, board_window, b"", now_ms))
+    scored = (
+        row
+        for row in rows
+        if row.standing is not None and not policy.erases(row.member, board_window.scope)
+    )
+    return sum(1 for _ in islice(scored, MEMBERS_MAX))

@@ -52,11 +52,14 @@ class Losses(msgspec.Struct):
 
     unknown_shards: the shards that did not respond. An item of the kind `unlisted` says so too.
     advice: in a preview, how to keep a copy of the data first.
+    tag: in a preview, the value for `if_losses`, which applies the change only if it still has
+        these losses.
     """
 
     items: list[Loss]
     unknown_shards: list[int]
     advice: list[str]
+    tag: str | UnsetType = UNSET
 
 
 class DroppedTier(msgspec.Struct):

@@ -6,18 +6,19 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from agent.boards.catalog import Board, SlidingWindow
-from agent.boards.finals.protocol import certifies
+from agent.boards.catalog import Board, SlidingWindow, window_in
+from agent.boards.finals.protocol import certifiable, certifies
 from agent.boards.windows.series import KEYS
 from agent.crdt.space import board_prefix
 from agent.crdt.tier import TIERS_WINDOW
 from agent.durations import duration_text
+from agent.retention.due import has_expired
 from agent.retention.list_expiry import all_retentions
 from agent.service.boards.generations import as_exported, exported_at_ms
 from agent.service.boards.losses.access import Access, counted_as, series_access
 from agent.service.boards.losses.inventory import StoredSeries, WindowIds, by_series
 from agent.service.boards.losses.statement import Effect, LossKind
-from agent.store.lists.marks import held_in, kept_spaces
+from agent.store.lists.marks import final_in, held_in, kept_spaces
 from agent.store.snapshot import SqliteSnapshot
 
 _EFFECTS: dict[Access, Effect] = {
@@ -101,19 +102,45 @@ class WindowComparison:
         old = series_access(self._before, series, self._marks, self._now_ms)
         new = series_access(self._after, series, self._marks, self._now_ms)
         lowered = defaultdict[Access, list[str]](list)
+        retained = []
         for window_id in ids:
-            if (access := new.of(window_id)) < old.of(window_id):
+            access = new.of(window_id)
+            if access >= old.of(window_id):
+                continue
+            if access == Access.DELETED and self._outlives_keep(series, window_id):
+                retained.append(window_id)
+            else:
                 lowered[access].append(window_id)
         for access, lost_ids in lowered.items():
             window = lost_ids[0] if len(lost_ids) == 1 else "ID"
             consequence = self._consequence_for_scores(series, access, window)
             yield LostWindows("scores", _EFFECTS[access], series, lost_ids, consequence)
+        if retained:
+            consequence = (
+                "the scores are kept until the final standings are released, and then for at most"
+                f" {self._new_keep(series)}"
+            )
+            yield LostWindows("scores", "shortened", series, retained, consequence)
         if old.lifetime_ms and new.lifetime_ms and new.lifetime_ms < old.lifetime_ms:
             remaining = [each for each in ids if new.of(each) == Access.SERVED]
             if remaining:
                 earlier = duration_text(old.lifetime_ms - new.lifetime_ms)
                 consequence = f"the scores expire {earlier} earlier"
                 yield LostWindows("scores", "shortened", series, remaining, consequence)
+
+    def _outlives_keep(self, series: StoredSeries, window_id: str) -> bool:
+        """Whether retention keeps a window beyond the new `keep`, for example for its review."""
+        space = series.space_of(window_id)
+        board_window = window_in(self._after, space, window_id)
+        if board_window is None or not certifiable(board_window):
+            return False
+        final = final_in(self._snapshot, space)
+        return not has_expired(board_window, final, self._snapshot.state, self._now_ms)
+
+    def _new_keep(self, series: StoredSeries) -> str | None:
+        """The `keep` of a series after the change; None if the board no longer has the series."""
+        counted = counted_as(self._after, series)
+        return None if counted is None else duration_text(counted.series.keep_ms or 0)
 
     def _consequence_for_scores(self, series: StoredSeries, access: Access, window: str) -> str:
         if access == Access.HIDDEN:
@@ -124,8 +151,7 @@ class WindowComparison:
         deleted = "the scores are deleted permanently"
         if self._deletes(series.generation):
             return deleted
-        if counted := counted_as(self._after, series):
-            keep = duration_text(counted.series.keep_ms or 0)
+        if keep := self._new_keep(series):
             return f"{deleted}, because they are kept for only {keep}"
         return f"{deleted}, because the window is removed. Adding it again does not restore them"
 
