@@ -21,9 +21,22 @@ export const keepToken = (token) => sessionStorage.setItem(TOKEN, token);
 export const forgetToken = () => sessionStorage.removeItem(TOKEN);
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 
+const invalidToken = () => new Problem({
+  code: "unauthorized",
+  detail: "Invalid token",
+  hint: "Sign in with the whole token, without quotes. An operator can replace an invalid or revoked token.",
+});
+
+// `fetch` rejects a header with most other characters, and that failure looks like a network error.
+function authorization() {
+  const token = sessionStorage.getItem(TOKEN);
+  if (!/^[ -~]*$/.test(token)) throw invalidToken();
+  return `Bearer ${token}`;
+}
+
 export async function call(method, path, body, headers = {}, waitMs = ANSWER_MS) {
   const sent = { ...headers };
-  if (hasToken()) sent.Authorization = `Bearer ${sessionStorage.getItem(TOKEN)}`;
+  if (hasToken()) sent.Authorization = authorization();
   if (body !== undefined) sent["Content-Type"] = "application/json";
   const options = { method, headers: sent, body: JSON.stringify(body), cache: "no-store" };
   let response;
@@ -42,7 +55,8 @@ export async function call(method, path, body, headers = {}, waitMs = ANSWER_MS)
 
 async function problemOf(response) {
   if (response.headers.get("Content-Type") === "application/problem+json") {
-    return new Problem(await response.json());
+    const problem = new Problem(await response.json());
+    return problem.code === "unauthorized" ? invalidToken() : problem; // the agent's hint is for programs
   }
   const detail = `Unexpected response: ${response.status} ${response.statusText}.`;
   return new Problem({ code: "proxy", detail, hint: "Check the proxy in front of the agent." });

@@ -6,6 +6,7 @@ import { Counters } from "./counters.js";
 import { Feed } from "./feed.js";
 import { Graphs } from "./graphs.js";
 import { html, render, useEffect, useLayoutEffect, useState } from "./html.js";
+import { useNotice } from "./notice.js";
 import { ProblemBox } from "./parts.js";
 import { Player } from "./player.js";
 import { Ring } from "./ring.js";
@@ -86,6 +87,7 @@ function TokenForm({ problem, enter }) {
 
 function Console({ caller }) {
   const { view, name, options } = usePlace();
+  const notice = useNotice();
   const views = Object.keys(VIEWS).filter(
     (its) => caller.boards === "*" || !VIEWS[its].ofAllBoards,
   );
@@ -106,6 +108,7 @@ function Console({ caller }) {
       ${hasToken() && html`<button class="quiet" onClick=${leave}>Sign out</button>`}
     </header>
     <main key=${`${shown}/${name}`} tabindex="-1">
+      ${notice}
       <${View} name=${name} options=${options} caller=${caller} />
     </main>`;
 }

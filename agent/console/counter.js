@@ -17,6 +17,7 @@ export function Counter({ board, name, caller }) {
     setOutcome({ method, ...(await exactJson(await call(method, path, body))) });
     reload();
   };
+  const isMissing = counter?.exists === false;
   const look = async () => [`the value ${number((await getExact(path)).value)}; later increments count from 0`];
   return html`
     <p class="back"><a href=${itemLink(COUNTERS, "")}>← counters</a></p>
@@ -24,12 +25,14 @@ export function Counter({ board, name, caller }) {
     <${ProblemBox} problem=${problem} />
     ${counter && html`
       <article>
-        <output class="value" aria-label="Current value" aria-live="off">${number(counter.value)}</output>
+        <output class="value" aria-label="Current value" aria-live="off">
+          ${isMissing ? "No such counter" : number(counter.value)}</output>
+        ${isMissing && html`<p class="note">It was never written, or it was deleted. Programs read it as 0.</p>`}
         ${outcome && html`<p role="status">${outcomeText(outcome)}</p>`}
         ${caller.scopes.includes("write") && html`
           <${SetForm} set=${(body) => change("PUT", body)} />
-          <${ForGood} key=${outcome?.position} preview="Delete…" button="Delete this counter"
-            look=${look} change=${() => change("DELETE")} />`}
+          ${!isMissing && html`<${ForGood} key=${outcome?.position} preview="Delete…" button="Delete this counter"
+            look=${look} change=${() => change("DELETE")} />`}`}
       </article>
       ${caller.scopes.includes("admin") && html`<${Bans} name=${name} />`}
       <${Card} title="Value by region"><${Breakdown} board=${board} member=${name} ranks=${outcome} /><//>`}`;

@@ -34,7 +34,7 @@ export function Counters({ name, options, caller }) {
         <input type="search" value=${prefix} onInput=${(event) => setPrefix(event.target.value)} />
       </label>
     </div>
-    <${List} key=${`${board.board} ${prefix}`} board=${board} prefix=${prefix} />
+    <${List} key=${`${board.board} ${prefix}`} board=${board} prefix=${prefix.trim()} />
     ${board.definition.members === "items" && caller.scopes.includes("admin")
       && html`<${Banned} key=${board.board} board=${board.board} />`}
   <//>`;

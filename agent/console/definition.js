@@ -1,13 +1,15 @@
 // Defines, changes and resets a board: first a preview of what would happen, then the change.
 // The JSON text is the only state. A control replaces its own option and leaves all others alone.
 import { call, pathOf, useChange } from "./api.js";
+import { Preview } from "./definition-preview.js";
 import { Choice, Field, Kept, NumberField } from "./fields.js";
-import { html, useState } from "./html.js";
-import { Losses } from "./losses.js";
-import { ProblemBox, Table } from "./parts.js";
+import { html, useRef, useState } from "./html.js";
+import { confirmPreview } from "./losses.js";
+import { announce } from "./notice.js";
+import { ProblemBox, closeCard } from "./parts.js";
 import { BandFields, GroupingFields } from "./reward-fields.js";
-import { WindowFields } from "./window-fields.js";
-import { RULES, TIES, boardLink, definitionWords, number, optionWords, valueWords } from "./words.js";
+import { WindowFields, withStoredBounds } from "./window-fields.js";
+import { RULES, TIES, boardLink, number } from "./words.js";
 
 const NEW = { rule: "sum", order: "high", windows: [{ name: "all" }] };
 const UNTIMED = ["distinct", "unique", "trend"]; // rules without timestamps or a score range
@@ -23,6 +25,7 @@ export function DefinitionForm({ board, tag, changed }) {
   const [text, setText] = useState(textOf(board?.definition ?? NEW));
   const [reset, setReset] = useState(false);
   const [preview, setPreview] = useState(null);
+  const form = useRef();
   const definition = parsed(text);
   const request = JSON.stringify([name, reset, text]); // a preview applies only to its own request
   const path = pathOf("boards", name);
@@ -40,26 +43,39 @@ export function DefinitionForm({ board, tag, changed }) {
       return { board: name, created: false }; // it exists, with other fixed options
     }
   };
+  const close = () => form.current && closeCard(form.current); // a poll may have replaced the form
   const look = useChange(async () => setPreview({ request, result: await send("?preview=true") }));
   const save = useChange(async () => {
-    const result = await send("");
-    if (!board && !result.created) setPreview({ request, result });
-    else if (changed) changed();
-    else location.hash = boardLink(name);
+    const result = board ? await confirmPreview(send, preview.result) : await send("");
+    if (result.created) {
+      announce(`${name} was created.`, boardLink(name));
+    } else if (board && !result.preview) {
+      close();
+      changed();
+      announce(`${name} was ${reset ? "reset" : "changed"}.`);
+    } else {
+      setPreview({ request, result });
+    }
   });
+  const switchReset = (isOn) => {
+    setReset(isOn);
+    if (!isOn && fitsControls(definition)) setText(textOf(withoutReset(definition, board.definition)));
+  };
   const submit = (event) => {
     event.preventDefault();
     look.run();
   };
+  const result = preview?.request === request && preview.result;
+  const cancel = html`<button type="button" class="quiet" onClick=${close}>Cancel</button>`;
   return html`
-    <form class="definition" onSubmit=${submit}>
+    <form class="definition" ref=${form} onSubmit=${submit}>
       ${board
         ? html`<label>
             <input type="checkbox" role="switch" checked=${reset}
-              onInput=${(event) => setReset(event.target.checked)} />
+              onInput=${(event) => switchReset(event.target.checked)} />
             Reset: clear all scores</label>
           <p class="note">Stored scores depend on the disabled options, so only a reset can change them.</p>`
-        : html`<${Field} label="Name" value=${name} set=${(value = "") => setName(value)} required
+        : html`<${Field} label="Name" value=${name} set=${(value = "") => setName(value.trim())} required
             maxlength="64" pattern="[a-z0-9][a-z0-9._\\-]*" aria-describedby="name-form" />
           <p class="note" id="name-form">a to z and 0 to 9, then also dot, dash and underscore</p>`}
       ${fitsControls(definition)
@@ -73,11 +89,24 @@ export function DefinitionForm({ board, tag, changed }) {
             onInput=${(event) => setText(event.target.value)} />
         </label>
       </details>
-      <button disabled=${!definition} aria-busy=${look.busy}>Preview</button>
+      <div class="buttons">
+        <button disabled=${!definition} aria-busy=${look.busy}>Preview</button>
+        ${!result?.changed && cancel}
+      </div>
     </form>
     <${ProblemBox} problem=${look.problem ?? save.problem} />
-    ${preview?.request === request
-      && html`<${Preview} result=${preview.result} isNew=${!board} reset=${reset} save=${save} />`}`;
+    ${result && html`<${Preview} result=${result} isNew=${!board} reset=${reset} save=${save} cancel=${cancel} />`}`;
+}
+
+// Undoes the edits that need a reset, including those that followed from another rule.
+function withoutReset(definition, stored) {
+  const ofRule = definition.rule === stored.rule ? [] : ["rule", "ties", "members", ...Object.keys(RULE_DEFAULTS)];
+  const storedWindow = ({ name }) => stored.windows.find((window) => window.name === name);
+  return {
+    ...definition,
+    ...Object.fromEntries(["order", ...ofRule].map((field) => [field, stored[field]])),
+    windows: definition.windows?.map((window) => withStoredBounds(window, storedWindow(window))),
+  };
 }
 
 // The JSON merge patch that turns `before` into `after`: what `after` omits becomes null.
@@ -171,48 +200,4 @@ function AddLimits({ limits, columns, set }) {
       <${NumberField} key=${`${column} ${bound}`} label=${`${word}${column ? ` ${column}` : ""} per entry`}
         value=${column ? limits?.[bound]?.[column] : limits?.[bound]} placeholder="no limit"
         set=${(value) => set(withField(limits, bound, column ? withField(limits?.[bound], column, value) : value))} />`));
-}
-
-function Preview({ result, isNew, reset, save }) {
-  const { board, changes = [], changed, created, definition, warnings = [], losses } = result;
-  if (isNew && !created) {
-    return html`<article class="problem" role="alert">
-      The board <a href=${boardLink(board)}>${board}</a> already exists. Change it there, or choose another name.
-    </article>`;
-  }
-  const lost = losses.items.map(({ message }) => message);
-  const isDangerous = reset || lost.length > 0;
-  const alerts = warnings.filter((text) => !lost.includes(text))
-    .map((text) => html`<p role="alert"><span class="tag warning">warning</span> ${text}</p>`);
-  if (!changed) return html`<article role="status"><p>Nothing would change.</p>${alerts}</article>`;
-  let [what, button] = [`These fields of ${board} will change in every region:`, "Change"];
-  if (created) [what, button] = [`${board} will be created in every region.`, "Define"];
-  if (reset) {
-    what = `All scores on ${board} will be cleared in every region. This cannot be undone.`;
-    button = "Reset";
-  }
-  const columns = [
-    ["field", ({ field }) => field, "name"],
-    ["before", ({ before, after }) => lines(before, after), "detail"],
-    ["after", ({ before, after }) => lines(after, before), "detail"],
-  ];
-  return html`<article class=${isDangerous ? "problem" : ""} role="status">
-    <p><strong>${what}</strong></p>
-    ${created && html`<p>${definitionWords(definition)}</p>`}
-    ${changes.length > 0
-      && html`<${Table} columns=${columns} rows=${changes} keyOf=${({ field }) => field} stacks />`}
-    <${Losses} losses=${losses} />
-    ${alerts}
-    <div class="actions">
-      <button class=${isDangerous ? "danger" : ""} aria-busy=${save.busy} onClick=${() => save.run()}>
-        ${button} ${board}</button>
-    </div>
-  </article>`;
-}
-
-// One line per item of a list. Those that the other side has too are muted.
-function lines(value, other) {
-  const texts = (items) => (Array.isArray(items) ? items.map(valueWords)
-    : [items?.constructor === Object ? optionWords(items) : valueWords(items)]);
-  return texts(value).map((text) => html`<div class=${texts(other).includes(text) ? "muted" : ""}>${text}</div>`);
 }

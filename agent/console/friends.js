@@ -9,8 +9,13 @@ export function Friends({ view: { board, window, noun } }) {
   const compare = useChange(async (text) => {
     setResult(null);
     const path = `${pathOf("boards", board, "among")}?profiles=true&window=${encodeURIComponent(window)}`;
-    const response = await call("POST", path, { members: text.split("\n").filter(Boolean) });
-    setResult(await response.json());
+    // Spaces around a name were usually pasted by accident, but an ID may really have them.
+    const lines = text.split("\n").filter((line) => line.trim());
+    const members = [...new Set(lines.flatMap((line) => [line, line.trim()]))];
+    const ranking = await (await call("POST", path, { members })).json();
+    const unranked = new Set(ranking.missing);
+    const missing = lines.filter((line) => unranked.has(line) && unranked.has(line.trim()));
+    setResult({ ...ranking, missing: [...new Set(missing.map((line) => line.trim()))] });
   });
   const submit = (event) => {
     event.preventDefault();

@@ -52,10 +52,18 @@ export function openCard({ current: details }) {
   for (const type of ["pointerdown", "keydown", "wheel"]) addEventListener(type, stop, { signal: userActs.signal });
 }
 
+// Closes the card around an element, which discards the state of its content.
+export function closeCard(element) {
+  const details = element.closest("details.card");
+  details.open = false;
+  details.querySelector("summary").focus({ preventScroll: true });
+}
+
 const deletedList = (losses) => html`<strong>Permanently lost in every region:</strong>
   <ul>${losses.map((loss) => html`<li key=${loss}>${loss}</li>`)}</ul>`;
 
 // A change that nobody can undo. Its button comes with what is lost, which `look` finds out and `show` displays.
+// `change` receives those losses, and a function that replaces them if they turn out to be outdated.
 export function ForGood({ preview = "Preview data loss", button, look, show = deletedList, change }) {
   const [losses, setLosses] = useState(null);
   const looking = useChange(async () => setLosses(await look()));
@@ -65,8 +73,10 @@ export function ForGood({ preview = "Preview data loss", button, look, show = de
       ${preview}</button>
     ${losses && html`<article class="problem" role="status">
       ${show(losses)}
-      <button class="danger" aria-busy=${changing.busy} onClick=${() => changing.run()}>
-        ${button}</button>
+      <div class="actions">
+        <button class="danger" aria-busy=${changing.busy} onClick=${() => changing.run(losses, setLosses)}>${button}</button>
+        <button class="quiet" onClick=${() => setLosses(null)}>Cancel</button>
+      </div>
     </article>`}
     <${ProblemBox} problem=${changing.problem ?? looking.problem} />`;
 }
@@ -79,19 +89,25 @@ export const PlayerLink = ({ name, profile }) => html`
   <a href=${useContext(MemberLinks)(name)}><bdi>${profile?.name ?? name}</bdi></a>${profile && html`${" "}
   <small><bdi>${name}</bdi></small>`}`;
 
-// The API finds players by their whole ID: `find` gets what was typed.
-export function PlayerSearch({ label, name, find }) {
+// The API finds players by their whole ID. Spaces around a pasted one are dropped, but an ID may
+// really have them, so a second button keeps them.
+export function PlayerSearch({ label, name = "", find }) {
   const id = useId();
+  const [text, setText] = useState(name);
+  const member = text === name ? name : text.trim();
   const submit = (event) => {
     event.preventDefault();
-    find(event.target.player.value);
+    find(member);
   };
   return html`<form role="search" onSubmit=${submit}>
     <label for=${id}>${label}</label>
     <div role="group">
-      <input id=${id} name="player" type="search" defaultValue=${name} placeholder="exact ID" required />
+      <input id=${id} name="player" type="search" value=${text} placeholder="exact ID" required
+        onInput=${(event) => setText(event.target.value)} />
       <button>Show</button>
     </div>
+    ${member !== text && html`<p>
+      <button type="button" class="quiet small" onClick=${() => find(text)}>Search with the spaces</button></p>`}
   </form>`;
 }
 

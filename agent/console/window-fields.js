@@ -35,8 +35,18 @@ export function WindowFields({ windows, stored, fixed, set }) {
   </fieldset>`;
 }
 
+// A window with the stored values of the options whose controls `fixed` disables.
+export function withStoredBounds(window, stored) {
+  if (!stored || window.name === "all") return window;
+  const { zone, reset_hour: hour, week_start: weekday, start, end, every, duration } = stored;
+  if (!start) return { ...window, zone, reset_hour: hour, week_start: weekday };
+  // Another time zone has moved a season's end together with its start.
+  const hasMoved = Date.parse(window.start) !== Date.parse(start) || window.every !== every;
+  return { ...window, zone, start, every, duration, ...(hasMoved && { end }) };
+}
+
 function Window({ window, change, remove, makeDefault, disabled }) {
-  const { name, zone, week_start: weekday, reset_hour: hour, keep_yesterday: keeps, ...others } = window;
+  const { name, zone, week_start: weekday, reset_hour: hour, keep_yesterday: keeps, keep, ...others } = window;
   const { start, end, every, duration, ...notOfSeason } = others;
   const [kind] = name.split(":");
   const title = windowWords(name).trim();
@@ -60,7 +70,7 @@ function Window({ window, change, remove, makeDefault, disabled }) {
     <div class="fields">
       ${kind === "season" && html`
         <${Field} label="Season name" maxlength="32" ...${suffix} />
-        <${Season} window=${window} change=${change} disabled=${disabled} />`}
+        <${Season} key=${disabled} window=${window} change=${change} disabled=${disabled} />`}
       ${kind === "last" && html`<${Field} label="Length" placeholder="such as 7d or 24h" ...${suffix} />`}
       ${(kind === "all" ? keeps : kind !== "season") && html`<${Choice} label="Time zone" value=${zone ?? "UTC"}
         options=${ZONE_OPTIONS} disabled=${disabled && !onlyForArrows} set=${(value) => change({ zone: value })} />`}
@@ -70,6 +80,8 @@ function Window({ window, change, remove, makeDefault, disabled }) {
         options=${ARROWS} set=${setKeeps} />`}
       ${kind === "week" && html`<${Choice} label="First day" value=${weekday ?? "monday"}
         options=${WEEKDAYS} disabled=${disabled} set=${(value) => change({ week_start: value })} />`}
+      ${!["all", "last"].includes(kind) && html`<${DurationField} label="Keep scores for" value=${keep}
+        placeholder="default; such as 90d" set=${(value) => change({ keep: value })} />`}
     </div>
     <${Kept} options=${kind === "season" ? notOfSeason : others} />
   </section>`;

@@ -23,6 +23,7 @@ pytestmark = [
 
 NOON_MS, DAY_MS = 2_209_118_400_000, 86_400_000  # 2040-01-02
 NONE = "\N{EN DASH}"
+MISSING = "No such counter"
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -75,7 +76,7 @@ async def test_delete_a_counter_after_confirmation(api, page):  # noqa: F811
     assert await value_of(api, name) == 1234
     assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth")
     await page.get_by_role("button", name="Delete this counter").click()
-    await expect(page.get_by_label("Current value")).to_have_text("0")
+    await expect(page.get_by_label("Current value")).to_have_text(MISSING)
     await expect(page.get_by_text("Deleted. The value was 1,234.")).to_be_visible()
     await expect(page.get_by_role("button", name="Delete this counter")).to_have_count(0)
     await page.get_by_role("link", name="← counters").click()
@@ -130,12 +131,17 @@ async def test_changing_a_counter_needs_the_write_scope(tmp_path, page, token, m
         await page.goto(f"{api.url}/#/counters/visits")
         await page.get_by_label("Token").fill(token)
         await page.keyboard.press("Enter")
-        await expect(page.get_by_label("Current value")).to_have_text("0")
-        await expect(page.get_by_role("main").get_by_role("button")).to_have_count(2 * may_write)
+        await expect(page.get_by_label("Current value")).to_have_text(MISSING)
+        buttons = page.get_by_role("main").get_by_role("button")
+        await expect(buttons).to_have_count(int(may_write))
         if may_write:
             await page.get_by_label("New value").fill("5")
             await page.keyboard.press("Enter")
-            await expect(page.get_by_label("Current value")).to_have_text("5")
+        else:
+            editor = {"Authorization": "Bearer editor"}
+            await api.call("PUT", "/v1/counters/visits", {"value": 5}, headers=editor)
+        await expect(page.get_by_label("Current value")).to_have_text("5")
+        await expect(buttons).to_have_count(2 * may_write)
         await page.goto("about:blank")
 
 
@@ -232,3 +238,20 @@ async def test_download_has_a_counter_that_overtook_its_cursor(api, page):  # no
         await page.get_by_role("button", name="Download CSV").click()
     _, *lines = (await (await started.value).path()).read_text().splitlines()
     assert (len(lines), lines[0].split(",")[:3]) == (1100, ["1", "c0", "5001"])
+
+
+async def test_missing_counter_differs_from_zero(api, page):  # noqa: F811
+    await page.goto(f"{api.url}/#/counters/visits")
+    value = page.get_by_label("Current value")
+    await expect(value).to_have_text(MISSING)
+    await expect(page.get_by_role("button", name="Delete…")).to_have_count(0)
+    await page.get_by_label("New value").fill("0")
+    await page.keyboard.press("Enter")
+    await expect(value).to_have_text("0")
+    for amount in (1, -1):
+        await api.post("/v1/counters", {"balance": amount})
+    await page.goto(f"{api.url}/#/counters")
+    await page.get_by_label("Name begins with").fill(" balance ")
+    await expect(page.locator("tbody tr")).to_have_text(["balance0"])
+    await page.get_by_role("link", name="balance").click()
+    await expect(value).to_have_text("0")

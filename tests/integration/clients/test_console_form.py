@@ -74,7 +74,7 @@ async def submit(page, button):  # noqa: F811
     async with page.expect_response(
         lambda response: (
             response.request.method in ("PATCH", "POST")
-            and "?" not in response.url
+            and "preview" not in response.url
             and "/v1/boards/" in response.url
         )
     ) as saved:
@@ -297,3 +297,59 @@ async def test_previews_show_the_agents_statement_of_losses(api, page):  # noqa:
     await page.get_by_role("button", name="Preview data loss").click()
     await expect_statement("DELETE")
     assert len((await definition_of(api, "steps"))["windows"]) == 2
+
+
+async def test_preview_lists_windows_and_success_is_reported(api, page):  # noqa: F811
+    await open_form(page, api)
+    await fill(page, {"Name": "zoned"})
+    await page.get_by_label("Add week").click()
+    await page.get_by_label("Add month").click()
+    week = {"Time zone": "Asia/Tokyo", "Reset hour": "04:00", "Keep scores for": "90d"}
+    await fill(part(page, "week"), week)
+    await page.get_by_role("button", name="Preview", exact=True).click()
+    await expect(part(page, "Windows").get_by_role("listitem")).to_have_text(
+        [
+            "all time",
+            "week: time zone Asia/Tokyo, grace 10m, keep 90d, reset_hour 4",
+            "month: time zone UTC, grace 10m, keep 400d",
+        ]
+    )
+    await page.get_by_role("button", name="Define zoned").click()
+    await expect(page.get_by_text("zoned was created.")).to_be_in_viewport()
+    assert (await definition_of(api, "zoned"))["windows"][1]["keep"] == "90d"
+    await page.get_by_role("link", name="all boards").click()
+    await expect(page.get_by_text("zoned was created.")).to_have_count(0)
+
+
+@pytest.mark.parametrize("after_preview", [False, True])
+async def test_cancel_discards_the_edits(api, page, after_preview):  # noqa: F811
+    before = (await api.define("kept", rule="sum")).body["definition"]
+    await open_form(page, api, "kept")
+    await fill(page, {"Most per entry": "9"})
+    if after_preview:
+        await page.get_by_role("button", name="Preview", exact=True).click()
+        await expect(page.get_by_role("button", name="Change kept")).to_be_visible()
+    await page.get_by_role("button", name="Cancel").click()
+    await expect(page.get_by_label("Most per entry")).to_have_count(0)
+    await page.get_by_text("Change or reset").click()
+    await expect(page.get_by_label("Most per entry")).to_have_value("")
+    assert await definition_of(api, "kept") == before
+
+
+async def test_turning_reset_off_restores_only_the_disabled_options(api, page):  # noqa: F811
+    season = {"name": "season:s1", "start": "2090-01-01T00:00:00Z", "end": "2090-02-01T00:00:00Z"}
+    await api.define("undone", rule="sum", ties="last", windows=[WEEK, season])
+    before = await definition_of(api, "undone")
+    await open_form(page, api, "undone")
+    reset = page.get_by_role("switch", name="Reset")
+    await reset.check()
+    await fill(page, {"Most per entry": "9", "Rank first": "low", "Scoring rule": "distinct"})
+    await fill(
+        part(page, "week"), {"Time zone": "UTC", "Reset hour": "00:00", "First day": "Friday"}
+    )
+    await fill(part(page, "season s1"), {"Time zone": "Asia/Tokyo", "Repeat every": "7d"})
+    await reset.uncheck()
+    await expect(page.get_by_label("Scoring rule")).to_have_value("sum")
+    await expect(part(page, "season s1").get_by_label("Start")).to_have_value("2090-01-01T00:00")
+    await submit(page, "Change undone")
+    assert await definition_of(api, "undone") == before | {"add": {"max": 9}}
