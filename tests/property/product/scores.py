@@ -109,7 +109,9 @@ class Score:
 
         History stays, whenever it was imported. A later correction wins over the rewind.
         """
-        before, after = start.with_history(self.history), end.with_history(self.history)
+        undone = [row for debt in self.history for row in debt.undoes if row in end.moved]
+        history = [*undone, *self.history]  # a debt is meaningless without the row that it undoes
+        before, after = start.with_history(history), end.with_history(history)
         is_same = start.corrected_at == end.corrected_at and self._is_same(before, after)
         if is_same or self.corrected_at != end.corrected_at:
             return
