@@ -12,7 +12,7 @@ from agent.boards.definition import COUNTERS
 from agent.boards.score_encoding import WEIGHTS_SUFFIX
 from agent.projection.background_scan import BackgroundScan
 from agent.ranks.group_index import index_keys
-from agent.ranks.keys import DETAILS, DETAILS_SUFFIX, TENURE, WEIGHTS, Keys
+from agent.ranks.keys import CORRECTED, DETAILS, DETAILS_SUFFIX, TENURE, WEIGHTS, Keys
 from agent.ranks.scripts import Change
 
 WindowId: TypeAlias = tuple[str, str]
@@ -177,6 +177,8 @@ class MaterialisedWindow:
 
     def fill_metadata(self, tenure: str) -> dict[str, str]:
         """The meta fields that say how a complete set was filled."""
+        if self.board_window.slides:
+            return {TENURE: tenure, CORRECTED: "1"}
         if self.board_window.encoding.is_fractional:
             return {TENURE: tenure, WEIGHTS: "1"}
         return {TENURE: tenure, DETAILS: "1"} if self.has_details else {TENURE: tenure}

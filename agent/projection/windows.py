@@ -44,6 +44,7 @@ from agent.ranks.group_index import (
 )
 from agent.ranks.keys import (
     AS_OF,
+    CORRECTED,
     DETAILS,
     DETAILS_SUFFIX,
     NO_TENURE,
@@ -309,8 +310,8 @@ class MaterialisedWindows:
         expected = meta_of(window.board_window, wide=window.wide)
         meta_differs = any(meta.get(name) != value for name, value in expected.items())
         is_decaying = window.board_window.definition.half_life_ms is not None
-        # Version 0.10.0 may have computed a sliding window, without its corrections and imports.
-        if as_of is not None or meta_differs or is_decaying or window.board_window.slides:
+        lacks_corrections = window.board_window.slides and CORRECTED not in meta
+        if as_of is not None or meta_differs or is_decaying or lacks_corrections:
             self.mark_outdated(window)
 
     def mark_outdated(self, window: MaterialisedWindow, *, at_once: bool = True) -> None:

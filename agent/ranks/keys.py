@@ -54,6 +54,8 @@ MOVING_FIELDS = ("epoch_ms", "start_ms", "end_ms")
 # Also in a meta: the tenure in which the set was filled.
 TENURE = "tenure"
 NO_TENURE = "-"
+# Also in the meta of a sliding window, unless 0.10.0 computed it, which ignored corrections.
+CORRECTED = "corrected"
 # Also in the meta of a computed window: what it includes, while that is less than the watermark.
 AS_OF = "as_of"
 # In the meta of a day's copy, `as_of` has this in place of regions: the board's time that it shows.
