@@ -93,7 +93,7 @@ function CorrectionForm({ board, definition, windows, name, change }) {
     </form>
     ${removal && html`<article class="problem" role="status">
       <p>This removes the score of <bdi>${name}</bdi> in every region. ${outcomeText(removal.preview)}</p>
-      <div class="buttons">
+      <div class="actions">
         <button class="quiet" onClick=${() => setRemoval(null)}>Cancel</button>
         <button class="danger" aria-busy=${remove.busy} onClick=${() => remove.run()}>Confirm: remove the score</button>
       </div>
