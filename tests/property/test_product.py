@@ -126,6 +126,13 @@ async def test_upgrade_recomputes_a_sliding_window_with_an_imported_total(tmp_pa
     assert await run(History(boards, 2, True, [*steps.items()]), tmp_path, 20) is None
 
 
+@pytest.mark.parametrize("rule", ["best", "latest"])
+async def test_undated_import_in_a_closed_day_moves_in_the_sliding_window(rule, tmp_path):
+    steps = {3_660: ImportTotal("b", "guest-0", 136, "day"), DAY + 3_660: Merge("guest-0", "dee")}
+    boards = [Definition("b", rule, ("day", SLIDING)), COUNTERS]
+    assert await run(History(boards, 1, False, [*steps.items()]), tmp_path, 20) is None
+
+
 async def test_archive_has_the_counter_of_an_erased_member(tmp_path):
     steps = {
         3_660: Enter("counters", "dee", 2, at=3_660, key="k"),
