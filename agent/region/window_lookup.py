@@ -36,12 +36,7 @@ def retained_window(
     if board_window.is_range:
         _check_retained(board_window, marks, now_ms)
     elif not is_retained(marks, board_window, now_ms):
-        raise _unknown(
-            board_window,
-            f"expired at {_expiry(board_window)}",
-            "`keep` in the board definition sets how long windows are retained after their"
-            " grace period",
-        )
+        raise expired(board_window)
     if board_window.predates_series:
         raise _never_counted(board_window, marks, now_ms)
     return board_window
@@ -53,16 +48,18 @@ def ranked_window(
     """Like `retained_window`, but also rejects a window whose ranks have expired."""
     board_window = retained_window(board, text, marks, now_ms)
     if ranks_expired(marks, board_window, now_ms):
-        raise no_live_ranks(board_window)
+        raise expired(board_window)
     return board_window
 
 
-def no_live_ranks(board_window: BoardWindow) -> NotFound:
-    """The error for the ranks of a window that is retained beyond its `keep`."""
+def expired(board_window: BoardWindow) -> NotFound:
+    """The error for a window past its `keep`. Readers cannot tell if its scores are retained."""
+    expired_ms = board_window.expires_ms or board_window.window.end_ms
     return _unknown(
         board_window,
-        f"has no live ranks, which expired at {_expiry(board_window)}",
-        "read its final standings; its scores are retained until it is certified and released",
+        f"expired at {rfc3339(expired_ms)}",
+        "`keep` in the board definition sets how long ranks are retained after the grace period;"
+        " a certified window's final standings outlast them",
     )
 
 
@@ -127,10 +124,6 @@ def _never_counted(board_window: BoardWindow, marks: RetentionMarks, now_ms: int
         elif retained in buckets:
             hint = f"its retained {series.name}s are in the range {range_id(retained, buckets[-1])}"
     return _unknown(board_window, f"began before {counted.series.name!r} was added", hint)
-
-
-def _expiry(board_window: BoardWindow) -> str:
-    return rfc3339(board_window.expires_ms or board_window.window.end_ms)
 
 
 def _spans(buckets: tuple[Window, ...], window: Window) -> bool:

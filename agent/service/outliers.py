@@ -25,7 +25,7 @@ from agent.ranks.outliers import (
 from agent.ranks.views import Ranked
 from agent.region.consistency import Freshness, freshness_of
 from agent.region.overload import Reads
-from agent.region.window_lookup import no_live_ranks
+from agent.region.window_lookup import expired
 from agent.service.answers import WindowAnswer, time_text, window_fields
 from agent.service.dispatch import Context, ReviewRead, action
 from agent.service.finals.list_reads import read_list
@@ -125,7 +125,7 @@ async def _find(
             read = partial(_outliers_in_list, board_window, request)
             outliers = await read_list(services, requested, certificate, read)
             return outliers, services.freshness.of(services.queue.state)
-        raise no_live_ranks(board_window)
+        raise expired(board_window)
     outliers = await read_outliers(services.ranks, board_window, request.offset, request.limit)
     outliers = await _with_stored_values(services, board_window, outliers)
     return outliers, freshness_of(outliers.as_of, services.now_ms())

@@ -174,14 +174,14 @@ def _has_items(api: Api, board: str) -> bool:
 
 def _is_erased_on(api: Api, board: str, member: str) -> bool:
     """An erasure applies neither to items nor, unless 0.10.0 made it, to a counter."""
-    from agent.boards.definition import COUNTERS
+    from agent.crdt.space import COUNTERS_BOARD
 
     if not _erased(api, [member]):
         return False
-    if board != COUNTERS:
+    if board != COUNTERS_BOARD:
         return not _has_items(api, board)
     try:
-        api.get(f"/v1/explain/{COUNTERS}/{segment(member)}")
+        api.get(f"/v1/explain/{COUNTERS_BOARD}/{segment(member)}")
     except CommandError as error:
         if error.document.get("code") != "member_erased":
             raise

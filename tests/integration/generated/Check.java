@@ -90,7 +90,8 @@ class Check {
     print("explain", explained.getScore(), explained.getKeys().get(0).getKey(), explained.getTie().getEpochMs());
 
     define("laps", new Definition().rule(Rule.BEST).decimals(3L));
-    board = new BoardsApi(client).updateBoard("laps", new DefinitionPatch().putScoreItem("max", 99.5), null, null);
+    board = new BoardsApi(client).updateBoard(BoardsApi.APIUpdateBoardRequest.newBuilder()
+        .board("laps").definitionPatch(new DefinitionPatch().putScoreItem("max", 99.5)).build());
     var lap = rank("laps", "ann", write("laps", new Entry().member("ann").score(61.234)));
     print("decimals", lap.getScore(), board.getScore().getMax());
 
