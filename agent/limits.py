@@ -35,6 +35,7 @@ CLOCK_OFF_MS = 60_000
 # --- names and bodies ----------------------------------------------------------------------
 AGENT_NAME_BYTES_MAX = 64  # appears in slots and in every version of `times`
 MEMBER_BYTES_MAX = 256  # any Unicode but NUL
+STORED_MEMBER_BYTES_MAX = MEMBER_BYTES_MAX + 80  # in a family, a label follows: agent/pairs.py
 DATA_BYTES_MAX = 1024  # an entry's `data`, as canonical msgpack
 DATA_RAW_BYTES_MAX = 8 * DATA_BYTES_MAX  # as it is sent: JSON may be written longer
 DATA_TOTAL_BYTES_MAX = 2 * 2**20  # as it is sent, of one request: a MiB of lists takes 0.2 s of CPU
@@ -50,6 +51,7 @@ SLOT_BYTES_MAX = 512
 BATCH_ENTRIES_MAX = 10_000  # of one request
 BATCH_ERRORS_SHOWN_MAX = 20  # of one refusal: enough to see the pattern
 BOARDS_MAX = 10_000  # in use: each has open windows in Redis
+SUBBOARD_VERSIONS_MAX = 1_000_000  # boards of families that were reset or retired; kept in memory
 PAGE_MEMBERS_MAX = 1_000  # of one page of a board
 PAGE_DEFAULT = 100
 WINDOWS_MAX = 8  # of one board: an entry is counted in each, and its record names each

@@ -15,6 +15,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from agent.config import SHARDS, Config
+from agent.pairs import member_of
 
 NO_SHARD = -1  # in place of a shard's number: a reader has none, and some steps need none
 OF_SHARD = "~"  # not in the name of a ring: what follows it says which shard, of how many
@@ -41,8 +42,8 @@ class ShardId:
 
 
 def shard_of(member: bytes, shards: int) -> int:
-    """The shard of a member: CRC16 (XMODEM) over the whole name, as Redis Cluster has it."""
-    return crc_hqx(member, 0) % shards
+    """The shard of a member or its pair: CRC16 (XMODEM) of the name, as in Redis Cluster."""
+    return crc_hqx(member_of(member), 0) % shards
 
 
 def config_of(config: Config, shard: int) -> Config:

@@ -29,7 +29,7 @@ PAGES_MAX = 256  # about 30 KB each at the most
 PAGE_ENTRIES_MAX = 100
 BOARDS_MAX = 1_024  # boards whose last policy change is tracked
 
-_Stamp: TypeAlias = tuple[object, object, object]
+_Stamp: TypeAlias = tuple[object, ...]
 
 
 class PageKey(NamedTuple):
@@ -170,4 +170,4 @@ def tag_of(page: PageAnswer) -> str:
 
 
 def _policy_of(state: Policy, board: str) -> _Stamp:
-    return state.catalog.find(board), state.bans, state.erased
+    return state.catalog.defining(board), state.catalog.subboard(board), state.bans, state.erased

@@ -19,7 +19,7 @@ _FREE = ("window", "limit", "max_lag_ms")  # every other parameter must have its
 
 def is_public(services: RankServices, route: Route, parts: Mapping[str, str], text: str) -> bool:
     """Whether a request for a page, with this query string, needs no token."""
-    board = services.state.catalog.find(parts["board"])
+    board = services.state.catalog.defining(parts["board"])
     if board is None or board.definition is None or not board.definition.public:
         return False
     query, defaults = route.parse_query(text), route.defaults()

@@ -364,6 +364,9 @@ FINAL_CODES = (
 )
 DEFINITION_CODES = (
     "board_conflict",
+    "feature_unsupported",
+    "rank_store_down",
+    "rebuilding",
     "out_of_range",
     "tie_budget",
     *CLOSED_CODES,

@@ -147,7 +147,7 @@ from agent.service.admin import (
     ring_changes,
 )
 from agent.service.answers import PageAnswer
-from agent.service.boards import definitions, deletion, listing, overruled
+from agent.service.boards import definitions, deletion, listing, overruled, subboards
 from agent.service.boards.descriptions import BoardAnswer
 from agent.service.finals import export, feed, late, member, override, pending, review, standings
 from agent.service.finals.standings import FinalAnswer
@@ -449,6 +449,13 @@ _BOARDS = (
         answer=BoardAnswer,
         query=(RETIRED,),
         codes=("unknown_board",),
+    ),
+    Route(
+        "GET",
+        "/v1/boards/{board}/boards",
+        subboards.list_family_boards,
+        query=(STORED_WINDOW, BOARD_PREFIX, NAME_CURSOR, LIMIT, AFTER),
+        codes=RANK_CODES,
     ),
     Route(
         "GET",

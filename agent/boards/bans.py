@@ -37,6 +37,7 @@ from agent.crdt.cell import Key, Row, Value
 from agent.crdt.slot import Kind
 from agent.crdt.space import BANS_SPACE, decode_space, holds_items
 from agent.limits import BODY_BYTES_MAX, HISTORY_BANS_MAX, INT64_MAX
+from agent.pairs import label_in, member_of, subboard_name
 
 EVERYWHERE = ""
 """The scope of a ban on all boards."""
@@ -199,9 +200,17 @@ class BanIndex:
         return _unpack(bucket).get(member, {}) if bucket and member in bucket else {}
 
     def hides(self, member: bytes, scope: str) -> bool:
-        """Whether a member is banned in a scope, or in one that contains it."""
-        scopes = self._scopes(member)
-        return bool(scopes) and not scopes.keys().isdisjoint(scopes_over(scope))
+        """Whether a member is banned in a scope, or in one that contains it.
+
+        A pair is hidden by the bans of its member, including one on its subboard.
+        """
+        scopes = self._scopes(member_of(member))
+        if not scopes:
+            return False
+        over = scopes_over(scope)
+        if (label := label_in(member)) and subboard_name(over[1], label) in scopes:
+            return True
+        return not scopes.keys().isdisjoint(over)
 
 
 class Bans(BanIndex):

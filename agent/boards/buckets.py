@@ -85,6 +85,11 @@ class BucketMap(Generic[Item]):
         for _, bucket in self._buckets:
             yield from bucket.items()
 
+    def changes_since(self, before: BucketMap[Item]) -> Iterator[tuple[bytes, Item]]:
+        """The keys and items that another version lacks, or has with another item."""
+        for _, bucket in self._buckets.changes_since(before._buckets):
+            yield from (each for each in bucket.items() if before.get(each[0]) != each[1])
+
     def replaced(self, key: bytes, item: Item | None) -> BucketMap[Item]:
         """The map with another item for a key; None removes it."""
         index = index_of(key)

@@ -19,9 +19,11 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from agent.boards import definition as definitions
-from agent.boards.bans import board_scope, window_scope
+from agent.boards.bans import board_in, board_scope, scopes_over, window_scope
+from agent.boards.buckets import BucketMap
 from agent.boards.conflicting_definitions import GENERATION_SHIFT, Overruled, overruled_of
 from agent.boards.definition import COUNTERS, COUNTERS_DEFINITION, Definition, fits_counters
+from agent.boards.families import VERSION_SLOT, Subboard, versioned_subboard
 from agent.boards.rules.base import ScoringRule
 from agent.boards.rules.counting import CountedBoard
 from agent.boards.score_encoding import ScoreEncoding, check_budget, encoding_of, range_encoding
@@ -33,9 +35,26 @@ from agent.boards.windows.spec import buckets_of, name_of_id, series_of
 from agent.crdt.adjustment import PAST_MARKER, REGISTERS_MARKER, REMOVALS_MARKER
 from agent.crdt.cell import Row, Value
 from agent.crdt.slot import Kind, name_of
-from agent.crdt.space import BOARD_NAME, BOARDS_SPACE, Space, decode_space, encode_space, is_own
+from agent.crdt.space import (
+    BOARD_NAME,
+    BOARDS_SPACE,
+    DEFINED_NAME,
+    Space,
+    decode_space,
+    encode_space,
+    is_own,
+)
 from agent.errors import Malformed, NotFound, OutOfRange
 from agent.limits import TIME_MS_MIN
+from agent.pairs import (
+    VERSION_MARK,
+    WILDCARD,
+    is_family,
+    label_in,
+    label_of,
+    pair_of,
+    subboard_name,
+)
 
 BoardCells: TypeAlias = Mapping[bytes, Value]
 
@@ -63,6 +82,7 @@ class BoardWindow(NamedTuple):
 
     expires_ms: when it is kept no longer; None: never.
     day: if set, this is the copy of the window from that day's start; see yesterday.py.
+    subboard: if set, `board` is a family, and reads are limited to this one of its boards.
     """
 
     board: Board
@@ -72,6 +92,20 @@ class BoardWindow(NamedTuple):
     expires_ms: int | None
     day: Window | None = None
     is_range: bool = False
+    subboard: Subboard | None = None
+
+    @property
+    def board_name(self) -> str:
+        """The board as callers name it."""
+        return self.board.name if self.subboard is None else self.subboard.name
+
+    def stored(self, member: bytes) -> bytes:
+        """The name under which a member is stored."""
+        return member if self.subboard is None else pair_of(member, self.subboard.label)
+
+    def other(self, window: Window) -> BoardWindow:
+        """Another window of the same board or subboard."""
+        return self.board.place(window)._replace(subboard=self.subboard)
 
     @property
     def redis_id(self) -> str:
@@ -201,6 +235,11 @@ class Board(CountedBoard):
         """Whether the scores and lists of a generation are deleted."""
         return any(generation in each for each in self.deleted)
 
+    @property
+    def is_deleted(self) -> bool:
+        """Whether it was retired and then deleted, which frees its name for a family."""
+        return self.retired and self.has_deleted(self.generation)
+
     def seen(self) -> dict[str, int]:
         """By agent, the major of its definition known here."""
         return {
@@ -218,6 +257,8 @@ class Board(CountedBoard):
     def rejects_ranges(self) -> str:
         """Why its windows cannot be combined; empty if they can."""
         assert self.definition is not None
+        if self.is_family:
+            return "it is a family; only ordinary boards have them"
         if self.scoring.sketched:
             return f"its rule is {self.scoring.name!r}"
         return "it adds up columns" if self.definition.entry_format.guard_bits else ""
@@ -438,11 +479,13 @@ def window_in(board: Board, space: bytes, window_id: str) -> BoardWindow | None:
 class Catalog:
     """All boards by name. `with_rows` gives a new catalog; this one never changes."""
 
-    __slots__ = ("_boards", "_by_space", "_in_use")
+    __slots__ = ("_boards", "_by_space", "_in_use", "_prefix_lengths", "_versions")
 
     def __init__(self) -> None:
         self._boards = {COUNTERS: board_of(COUNTERS, {})}
         self._in_use = [*self._boards.values()]  # sorted by name
+        self._prefix_lengths: tuple[int, ...] = ()  # of the families' names, the longest first
+        self._versions: BucketMap[int] = BucketMap()  # of subboards, by the member of their cell
         # Shared by all versions. An entry is valid in those whose board has the same cells: the
         # writer and the projector each build their own copy of a changed board.
         self._by_space: dict[bytes, tuple[str, Board | None, BoardWindow | None]] = {}
@@ -470,18 +513,106 @@ class Catalog:
         """The board of this name in any state, or None."""
         return self._boards.get(name)
 
+    def families_over(self, name: str) -> Iterator[Board]:
+        """The families that match a name and are not deleted, the most specific first."""
+        for length in self._prefix_lengths:
+            family = self._boards.get(name[:length] + WILDCARD) if length < len(name) else None
+            if family is not None and not family.is_deleted:
+                yield family
+
+    def subboard(self, name: str) -> Subboard | None:
+        """The subboard of this name in any state; None if it has a definition or no family.
+
+        A board with its own definition keeps its name until it is retired and deleted.
+        """
+        own = self._boards.get(name)
+        if not self._prefix_lengths or (own is not None and not own.is_deleted):
+            return None
+        family = next(self.families_over(name), None)
+        if family is None or not BOARD_NAME.fullmatch(name):
+            return None
+        suffix = name[len(family.name) - 1 :]
+        return Subboard(family.name, suffix, self._version(family.name, suffix))
+
+    def subboard_with(self, family: str, label: bytes) -> Subboard | None:
+        """The subboard in use that ranks the pairs with a label; None if callers can't see them."""
+        subboard = self.subboard(subboard_name(family, label))
+        return (
+            subboard if subboard and (subboard.family, subboard.label) == (family, label) else None
+        )
+
+    def _version(self, family: str, suffix: str) -> int:
+        return self._versions.get((family + suffix).encode()) or 0
+
+    @property
+    def has_families(self) -> bool:
+        """Whether a family was ever defined."""
+        return bool(self._prefix_lengths)
+
+    @property
+    def version_count(self) -> int:
+        """The number of subboards that were ever reset or retired."""
+        return self._versions.size
+
+    def supersedes(self, family: str, pair: bytes) -> bool:
+        """Whether a pair's subboard was reset or retired after the pair was written."""
+        label = label_in(pair)
+        suffix = label.partition(VERSION_MARK)[0].decode(errors="replace")
+        return label < label_of(suffix, self._version(family, suffix))
+
+    def defining(self, name: str) -> Board | None:
+        """Like `find`, but for a subboard it returns the family."""
+        subboard = self.subboard(name)
+        return self._boards.get(name if subboard is None else subboard.family)
+
+    def select(self, name: str, *, to_write: bool = False) -> tuple[Board, Subboard | None]:
+        """The board in use that stores the scores of one ranking, and which subboard that is.
+
+        Raises:
+            Malformed: the name is that of a whole family.
+            NotFound: as in `board`, or with `to_write` as in `writable`.
+        """
+        subboard = self.subboard(name)
+        board = (self.writable if to_write else self.board)(subboard.family if subboard else name)
+        if subboard is None and board.is_family:
+            hint = f"name one of its boards, such as {name.removesuffix(WILDCARD)}1"
+            raise Malformed(f"board: {name!r} is a family, not a single board", hint=hint)
+        if subboard is not None and subboard.retired:
+            raise NotFound(
+                "board_retired" if to_write else "unknown_board",
+                f"board: {name!r} was retired",
+                hint="POST /v1/boards/{board}/reset opens it again, empty",
+            )
+        return board, subboard
+
+    def scope_of(self, name: str) -> str:
+        """The scope of bans on a board, a family or a subboard. Raises as `board`."""
+        subboard = self.subboard(name)
+        return board_scope(name, items=self.board(subboard.family if subboard else name).has_items)
+
+    def scopes_over(self, scope: str) -> set[str]:
+        """A scope of bans and those that contain it, including the family of a subboard."""
+        family = self.defining(board_in(scope))
+        return {*scopes_over(scope), *([family.scope] if family and family.is_family else ())}
+
     def board(self, name: str) -> Board:
-        """The board of this name, in use.
+        """The board or family of this name, in use.
 
         Raises:
             NotFound: (`unknown_board`) never defined, retired, or defined by a newer version.
+            Malformed: it is a subboard. Requests that support those use `select`.
         """
         board = self._boards.get(name)
         if board is not None and board.definition is not None:
             return board
+        if subboard := self.subboard(name):
+            raise Malformed(
+                f"board: {name!r} belongs to a family, so it does not support this request",
+                hint=f"name the whole family, {subboard.family!r}, or use an ordinary board",
+            )
         if board is None or (board.readable and not board.retired):
             hint = "define it with PUT /v1/boards/{board}; a new board may not have replicated yet"
-        elif board.retired and board.has_deleted(board.generation):
+        elif board.is_deleted:
             hint = "it was retired and deleted; PUT /v1/boards/{board} creates an empty board"
         elif board.retired:
             hint = (
@@ -501,7 +632,7 @@ class Catalog:
             NotFound: (`board_retired`), or as in `board`.
         """
         board = self._boards.get(name)
-        if board is not None and board.retired:
+        if board is not None and board.retired and not self.subboard(name):
             hint = "PUT /v1/boards/{board} creates an empty board with this name"
             raise NotFound("board_retired", f"board: {name!r} was retired", hint=hint)
         return self.board(name)
@@ -524,11 +655,14 @@ class Catalog:
         return board_window
 
     def changes_since(self, before: Catalog) -> dict[str, BoardCells]:
-        """The cells of each board that differs from an earlier version's."""
+        """The cells of each board or subboard's version that differs from an earlier catalog's."""
         if self is before:
             return {}
         boards, old = self._boards.items(), before._boards
-        return {name: board.cells for name, board in boards if board is not old.get(name)}
+        changes = {name: board.cells for name, board in boards if board is not old.get(name)}
+        for member, version in self._versions.changes_since(before._versions):
+            changes[member.decode()] = {VERSION_SLOT: (version, 0, b"")}
+        return changes
 
     def with_changes(self, changes: Mapping[str, BoardCells]) -> Catalog:
         """The catalog in which some boards have other cells."""
@@ -537,6 +671,12 @@ class Catalog:
         new = copy(self)
         new._boards, new._in_use = self._boards.copy(), self._in_use.copy()
         for name, cells in changes.items():
+            if versioned_subboard(name.encode(), 0):
+                new._versions = new._versions.replaced(name.encode(), cells[VERSION_SLOT][0])
+                continue
+            if is_family(name):
+                lengths = {*new._prefix_lengths, len(name) - 1}
+                new._prefix_lengths = tuple(sorted(lengths, reverse=True))
             board = new._boards[name] = board_of(name, cells)
             start = bisect_left(new._in_use, name, key=_NAME)
             end = bisect_right(new._in_use, name, start, key=_NAME)
@@ -550,7 +690,8 @@ class Catalog:
             if row.space != BOARDS_SPACE:
                 continue
             name = row.member.decode(errors="replace")
-            if not BOARD_NAME.fullmatch(name):
+            is_version = row.slot == VERSION_SLOT and versioned_subboard(row.member, row.major)
+            if not (is_version or DEFINED_NAME.fullmatch(name)):
                 continue
             if name not in changed:
                 known = self._boards.get(name)

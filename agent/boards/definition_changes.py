@@ -8,12 +8,14 @@ two still sees the board whole.
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import NamedTuple, TypeAlias
 
 from agent.boards import definition as definitions
 from agent.boards.catalog import Board, Catalog
 from agent.boards.conflicting_definitions import GENERATION_SHIFT
 from agent.boards.definition import COUNTERS, Definition, FirstEnds
+from agent.boards.families import Subboard
 from agent.boards.season_ends import check_new_seasons, first_ends_after
 from agent.boards.windows.record_buckets import KEYS_GENERATIONS, keys_generation
 from agent.crdt import hybrid_clock
@@ -21,7 +23,8 @@ from agent.crdt.cell import Key, Value
 from agent.crdt.slot import Kind, slot_of_name, slot_of_one
 from agent.crdt.space import BOARDS_SPACE
 from agent.errors import Conflict, TooLarge
-from agent.limits import BOARDS_MAX, VERSION_MAX
+from agent.limits import BOARDS_MAX, SUBBOARD_VERSIONS_MAX, VERSION_MAX
+from agent.pairs import WILDCARD, is_family
 
 Writes: TypeAlias = list[tuple[Key, Value]]
 
@@ -32,6 +35,11 @@ def tag_of(board: Board) -> str:
     Two definitions of one version, written in two regions at once, have two tags.
     """
     return f"{board.generation}.{board.version}.{board.agent}"
+
+
+def subboard_tag(family: Board, subboard: Subboard) -> str:
+    """The ETag of a subboard, which changes with that of its family and with its own version."""
+    return f"{subboard.version}.{tag_of(family)}"
 
 
 def check_expected(catalog: Catalog, name: str, expected: frozenset[str] | None) -> None:
@@ -45,14 +53,14 @@ def check_expected(catalog: Catalog, name: str, expected: frozenset[str] | None)
     """
     if expected is None:
         return
-    board = catalog.find(name)
+    board, subboard = catalog.defining(name), catalog.subboard(name)
     if board is None or board.definition is None:
         raise Conflict(
             "board_conflict",
             f"board: {name!r} does not exist or is retired, so If-Match cannot match",
             hint="GET /v1/boards lists the active boards",
         )
-    if expected.isdisjoint({"*", tag_of(board)}):
+    if expected.isdisjoint({"*", subboard_tag(board, subboard) if subboard else tag_of(board)}):
         by = f", written by agent {board.agent!r}" if board.agent else ""
         raise Conflict(
             "board_conflict",
@@ -91,6 +99,8 @@ def next_version(
             f"boards: the limit of {BOARDS_MAX} boards in use has been reached",
             hint="retire unused boards with `tallyring board retire` or DELETE /v1/boards/{board}",
         )
+    if is_family(name) and (board is None or board.retired):
+        _check_no_overlap(catalog, name)
     if board is None:
         return Version(0, 1, {})
     if board.retired:
@@ -109,6 +119,18 @@ def next_version(
     opens = definitions.opening(board.definition, dict(board.opens), definition, name, now_ms)
     first_ends = first_ends_after(board.definition, board.first_ends, definition, now_ms)
     return Version(board.generation, board.version + 1, opens, first_ends)
+
+
+def _check_no_overlap(catalog: Catalog, name: str) -> None:
+    """Reject a new family that shares names with another, whose scores it could hide."""
+    narrower = (each for each in catalog.with_prefix(name.removesuffix(WILDCARD)) if each.is_family)
+    wider = (each for each in catalog.families_over(name) if each.definition is not None)
+    if other := next(chain(narrower, wider), None):
+        raise Conflict(
+            "board_conflict",
+            f"board: the family {name!r} overlaps the family {other.name!r}",
+            hint="choose a prefix that neither starts with the other's, nor is its start",
+        )
 
 
 def define(catalog: Catalog, agent: str, name: str, new: Definition, hlc: int) -> Writes:
@@ -148,6 +170,8 @@ def reset(
         NotFound: (`unknown_board`).
         Conflict: (`board_conflict`) a definition for a built-in board.
     """
+    if new is None and (subboard := catalog.subboard(name)):
+        return _subboard_version(catalog, subboard.in_generation(subboard.generation + 1), hlc)
     board = catalog.board(name)
     number = board.generation + 1
     if opens_keys:
@@ -172,6 +196,9 @@ def retire(catalog: Catalog, agent: str, name: str, hlc: int) -> Writes:
         NotFound: (`unknown_board`).
         Conflict: (`board_conflict`) the board is built in.
     """
+    if subboard := catalog.subboard(name):
+        catalog.select(name)  # rejects one that is already retired
+        return _subboard_version(catalog, subboard._replace(version=subboard.version + 1), hlc)
     board = catalog.board(name)
     if name == COUNTERS:
         raise _built_in()
@@ -208,6 +235,17 @@ def delete(board: Board, agent: str, first: int, last: int, hlc: int) -> Writes:
         writes.append(retirement)
     writes.append((key, (last, 0, b"")))
     return [(key, new) for key, new in writes if new > board.cells.get(key[2], (-1, 0, b""))]
+
+
+def _subboard_version(catalog: Catalog, subboard: Subboard, hlc: int) -> Writes:
+    catalog.board(subboard.family)  # rejects a retired family
+    if catalog.version_count >= SUBBOARD_VERSIONS_MAX:
+        raise TooLarge(
+            f"board: {SUBBOARD_VERSIONS_MAX} boards of families were reset or retired, which is the"
+            " limit",
+            hint="use a new name for the board instead, such as one with a version",
+        )
+    return [(subboard.version_key, (subboard.version, hlc, b""))]
 
 
 def _generation(name: str, number: int, hlc: int) -> tuple[Key, Value]:

@@ -51,6 +51,7 @@ from agent.crdt.space import (
     is_own,
 )
 from agent.entry import pseudonym
+from agent.pairs import member_of
 from agent.shards import shard_of
 
 HASH_BYTES = 16
@@ -90,8 +91,8 @@ def key_cell(key: bytes) -> tuple[Key, Value]:
 
 
 def id_of(name: bytes, key: bytes) -> bytes:
-    """The id of a name's tombstone under a key."""
-    return blake2b(name, digest_size=HASH_BYTES, key=key).digest()
+    """The id of a name's tombstone under a key. A pair has that of its member."""
+    return blake2b(member_of(name), digest_size=HASH_BYTES, key=key).digest()
 
 
 def seat_pseudonym(name: bytes) -> bytes:

@@ -24,6 +24,8 @@ ITEM_SHAPE = b"item"
 COUNTERS_BOARD = "counters"
 SPACES_KEPT = 4096  # size of the encoding and decoding caches; a batch of rows has few spaces
 BOARD_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,63}")
+DEFINED_NAME = re.compile(rf"{BOARD_NAME.pattern}|[a-z0-9][a-z0-9._-]{{0,62}}\*")
+"""The name of a board or a family. Version 0.10.0 cannot decode the spaces of a family."""
 _OWN_NAME = re.compile(r"~[a-z0-9._-]{1,63}")
 
 
@@ -43,7 +45,7 @@ def encode_space(space: Space) -> bytes:
     Raises:
         Malformed: a field is invalid; the message names it.
     """
-    if not (BOARD_NAME.fullmatch(space.board) or _OWN_NAME.fullmatch(space.board)):
+    if not (DEFINED_NAME.fullmatch(space.board) or _OWN_NAME.fullmatch(space.board)):
         raise Malformed(
             f"board: {space.board!r} is not a valid board name",
             hint="1 to 64 of a-z, 0-9, '.', '_', '-', beginning with a letter or a digit",
@@ -104,6 +106,11 @@ def shape_prefix(space: bytes) -> bytes:
 def holds_items(space: bytes) -> bool:
     """Whether a space is a window of an item board."""
     return bool(space) and space.startswith(ITEM_SHAPE, 1 + space[0] + 4)
+
+
+def holds_pairs(space: bytes) -> bool:
+    """Whether a space belongs to a family, whose members are pairs (agent/pairs.py)."""
+    return bool(space) and space.startswith(b"*", space[0])
 
 
 def own_space(name: str) -> bytes:

@@ -59,10 +59,10 @@ from agent.limits import (
     BODY_BYTES_MAX,
     INT64_MAX,
     INT64_MIN,
-    MEMBER_BYTES_MAX,
     PROFILE_BYTES_MAX,
     SLOT_BYTES_MAX,
     SPACE_BYTES_MAX,
+    STORED_MEMBER_BYTES_MAX,
 )
 from agent.replica.exchange import Boot, Chunk, Cursor, Reply, Request, Sender, Times, VersionVector
 from agent.replica.membership import Confirmation
@@ -338,7 +338,7 @@ def read_row(value: Any, spaces: Sequence[bytes], incs: Sequence[int]) -> Row:
         refuse("malformed", "row: a field has the wrong type")
     if not (0 <= space < len(spaces) and 0 <= inc < len(incs)):
         refuse("malformed", "row: an index points outside its table")
-    if len(member) > MEMBER_BYTES_MAX or (
+    if len(member) > STORED_MEMBER_BYTES_MAX or (
         len(body) > BODY_BYTES_MAX
         and (spaces[space] != PROFILES_SPACE or len(body) > PROFILE_BYTES_MAX)
     ):

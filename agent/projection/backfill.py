@@ -226,8 +226,9 @@ class Backfill:
             for name, value in zip(part.counters[::2], part.counters[1::2], strict=True):
                 if not self.windows.policy.erased.of_counters.closed(name):
                     change.put(self._writer.client.keys.counter(name), value)
-            # Redis stores members once more for each grouping, and their details.
-            stored += pairs * (1 + len(filling.board_window.definition.groups or ()))
+            # Redis stores members once more for each grouping or in a family, and their details.
+            groupings = len(filling.board_window.definition.groups or ())
+            stored += pairs * (1 + groupings + filling.board_window.board.is_family)
             stored += part.details
             if window.has_details:
                 stored += (each for row in part.indexed for each in (row.data, row.member))

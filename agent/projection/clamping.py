@@ -12,6 +12,7 @@ from agent.projection.expected import read_standings
 from agent.projection.parts import Parts
 from agent.projection.window import MaterialisedWindow
 from agent.projection.windows import MaterialisedWindows
+from agent.ranks.family_index import row_in
 from agent.store.snapshot import SqliteSnapshot
 
 WINDOWS_PER_CHECK = 32
@@ -53,6 +54,8 @@ async def _check_page(parts: Parts, window: MaterialisedWindow, offset: int) -> 
     """Whether a page of the members at the limit has a clamped one, and whether more follow."""
     encoding = window.board_window.encoding.in_redis(wide=window.wide)
     limit = encoding.score_limit
+    if window.board_window.board.is_family:
+        return await _check_family_page(parts, window, offset)
     page = ("BYSCORE", "LIMIT", offset, MEMBERS_PER_CHECK)
     members: list[bytes] = []
     for bounds in ((str(limit << encoding.b), "+inf"), ("-inf", f"({(1 - limit) << encoding.b}")):
@@ -61,6 +64,18 @@ async def _check_page(parts: Parts, window: MaterialisedWindow, offset: int) -> 
         return bool(members), False
     scores = await parts.read(_exact_scores, board_window=window.board_window, members=members)
     return any(abs(score) > limit for score in scores), len(members) >= MEMBERS_PER_CHECK
+
+
+async def _check_family_page(
+    parts: Parts, window: MaterialisedWindow, offset: int
+) -> tuple[bool, bool]:
+    """Like `_check_page`, for any members: a family's set is not ordered by score as a whole."""
+    encoding = window.board_window.encoding.in_redis(wide=window.wide)
+    limit, last = encoding.score_limit, offset + MEMBERS_PER_CHECK - 1
+    rows = [*map(row_in, await parts.writer.client.command("ZRANGE", window.key, offset, last))]
+    members = [pair for pair, composite in rows if abs(encoding.score_of(composite)) >= limit]
+    scores = await parts.read(_exact_scores, board_window=window.board_window, members=members)
+    return any(abs(score) > limit for score in scores), len(rows) == MEMBERS_PER_CHECK
 
 
 def _exact_scores(

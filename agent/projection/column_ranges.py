@@ -18,6 +18,7 @@ from itertools import islice
 
 from agent.projection.window import MaterialisedWindow, WindowId
 from agent.ranks.client import RankClient
+from agent.ranks.family_index import scan, stored_scores
 
 WINDOWS_PER_CHECK = 8
 MEMBERS_PER_CHECK = 500
@@ -79,12 +80,10 @@ class ColumnRanges:
         tie_bits = window.board_window.encoding.in_redis(wide=window.wide).b
         if window.id in self.exceeded:
             member, _ = self.exceeded[window.id]
-            composite = await client.command("ZSCORE", window.key, member)
+            (composite,) = await stored_scores(client, window.key, [member])
             if composite is not None and self._find(window, [(member, composite)], tie_bits):
                 return
-        cursor, page = await client.command(
-            "ZSCAN", window.key, self._cursors[window.id], "COUNT", MEMBERS_PER_CHECK
-        )
+        cursor, page = await scan(client, window.key, self._cursors[window.id], MEMBERS_PER_CHECK)
         if self._find(window, page, tie_bits):
             return
         self._cursors[window.id] = int(cursor)

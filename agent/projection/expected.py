@@ -268,7 +268,7 @@ def read_members(
     up = Kind.UP if rule.plain_total else None
     register = None if rule.register is None else slot_of_one(rule.register)
     clamped, policy = 0, policy_of(snapshot.state)
-    hides_any = bool(policy.bans or policy.erased)
+    hides_any = policy.hides_any
     for member, slots in members:
         slot, value = slots[0]
         is_single = len(slots) == 1 and is_value(value)  # the most frequent case

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from agent.boards.bans import Bans
+from agent.boards.bans import Bans, board_in
 from agent.boards.catalog import BoardWindow, Catalog
 from agent.boards.erasures import Erasures, ban_scope
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.crdt.cell import Row
 from agent.crdt.space import BANS_SPACE, BOARDS_SPACE, ERASED_SPACE, MARKS_SPACE, PROFILES_SPACE
+from agent.pairs import label_in
 from agent.replica.state import State
 
 FOLLOWED = frozenset({BOARDS_SPACE, BANS_SPACE, MARKS_SPACE, ERASED_SPACE, PROFILES_SPACE})
@@ -38,8 +39,19 @@ class Policy:
             self.erased.with_rows(rows),
         )
 
+    @property
+    def hides_any(self) -> bool:
+        """False if `hides` need not be called."""
+        return bool(self.bans or self.erased or self.catalog.version_count)
+
     def hides(self, member: bytes, scope: str) -> bool:
-        """Whether a member must not be ranked in a window's scope: it is banned, or erased."""
+        """Whether a member must not be ranked in a scope: it is excluded, or a superseded pair."""
+        if label_in(member) and self.catalog.supersedes(board_in(scope), member):
+            return True
+        return self.excludes(member, scope)
+
+    def excludes(self, member: bytes, scope: str) -> bool:
+        """Whether a member is banned or erased in a window's scope."""
         if self.erases(member, scope):
             return True
         # An erasure deletes the bans of a counter that it keeps, but deletions are not in the log.

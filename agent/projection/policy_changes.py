@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from itertools import chain, product
+from itertools import chain, product, repeat
 from typing import TypeAlias
 
 from agent.boards.bans import ban_in, board_in
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
+from agent.boards.families import versioned_subboard
 from agent.crdt.cell import MemberKey, Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import (
-    BOARD_NAME,
     BOARDS_SPACE,
+    DEFINED_NAME,
     ERASED_SPACE,
     MARKS_SPACE,
     board_prefix,
@@ -28,6 +29,7 @@ from agent.projection.profiles import ProfileHash
 from agent.projection.window import Included, MaterialisedWindow
 from agent.projection.windows import BOARDS_DUE_MAX, MaterialisedWindows
 from agent.projection.yesterday import YesterdayCopies
+from agent.ranks.family_index import LexRange, pairs_in, range_of, superseded_range
 from agent.ranks.group_index import INDEX_SUFFIXES
 from agent.ranks.keys import DETAILS_SUFFIX
 from agent.ranks.scripts import HOLDING, STEPS_MAX, Change
@@ -59,7 +61,7 @@ class PolicyChanges:
         windows.policy = windows.policy.with_rows(rows)
         change = Change()
         boards = {row.member.decode(errors="replace") for row in rows if row.space == BOARDS_SPACE}
-        names = sorted(filter(BOARD_NAME.fullmatch, boards))
+        names = sorted(filter(DEFINED_NAME.fullmatch, boards))
         if names:
             spaces = await self._parts.read(_spaces_of, names=names)
             # Members read with the old definition may still be written; the backfill, which begins
@@ -68,6 +70,7 @@ class PolicyChanges:
             windows.follow(names, spaces, change)
             if any(windows.find(window.id) is not window for window in old_windows):
                 self._parts.memory.end_backoffs()  # a retirement or a reset has freed memory
+        change = await self._remove_superseded(rows, change)
         marks = (row for row in rows if row.space == MARKS_SPACE and row.slot[0] == Kind.COLLECTED)
         for count, row in enumerate(marks, 1):
             windows.collect(row, change)
@@ -105,15 +108,44 @@ class PolicyChanges:
         self._applied_rows.update(row for row in rows if row.space in (BOARDS_SPACE, ERASED_SPACE))
         return rows
 
+    async def _remove_superseded(self, rows: Iterable[Row], change: Change) -> Change:
+        """Remove the pairs of subboards that were reset or retired."""
+        ranges: dict[str, list[LexRange]] = {}
+        for row in rows:
+            if row.space == BOARDS_SPACE and (
+                subboard := versioned_subboard(row.member, row.major)
+            ):
+                ranges.setdefault(subboard.family, []).append(superseded_range(subboard))
+        for family, its_ranges in ranges.items():
+            for pair, window in await self._find_pairs(its_ranges, self._windows.of(family)):
+                self._windows.remove_member(window, pair, change)
+                change = await self._flush_if_full(change)
+        return change
+
+    async def _find_pairs(
+        self, ranges: Sequence[LexRange], windows: Iterable[MaterialisedWindow]
+    ) -> list[MemberWindow]:
+        """The pairs that Redis has in some ranges of the windows of families."""
+        pairs: list[MemberWindow] = []
+        for window in windows:
+            for key in (
+                (window.key,) if window.filling is None else (window.key, window.filling.key)
+            ):
+                read = partial(pairs_in, self._writer.client, key, ranges)
+                pairs += zip(await self._writer.with_lease(read), repeat(window))
+        return pairs
+
     async def _erase(self, names: list[bytes], before: Included, change: Change) -> Change:
         """Remove names from the windows of players; returns the change to continue with."""
         windows = [*self._windows.of(""), *self._windows.copies.values()]
         windows = [window for window in windows if not window.board_window.board.has_items]
         windows = [window for window in windows if window.board_window.board.name != COUNTERS]
+        windows, of_families = _without_families(windows)
         pairs: Iterable[MemberWindow] = product(names, windows)
         if not _is_bulk(names, windows):
             pairs = await self._writer.with_lease(partial(self._find_erased, names, windows))
-        for name, window in pairs:
+        in_families = await self._find_pairs([*map(range_of, names)], of_families)
+        for name, window in chain(pairs, in_families):
             self._windows.remove_member(window, name, change)
             if window.board_window.computed and window.board_window.day is None:
                 self._windows.fall_behind(window, before, change)
@@ -230,10 +262,17 @@ class PolicyChanges:
         """Each member whose ban has changed, with each window that may have that member."""
         by_board: dict[str, list[bytes]] = {}
         for member, scope in filter(None, map(ban_in, rows)):
-            by_board.setdefault(board_in(scope), []).append(member)
-        unchecked, unverifiable = [], self._windows.unverifiable() if by_board else set()
+            board = board_in(scope)
+            families = self._windows.policy.catalog.families_over(board)
+            for name in {board, *(family.name for family in families)}:
+                by_board.setdefault(name, []).append(member)
+        unchecked: list[Iterable[MemberWindow]] = []
+        unverifiable = self._windows.unverifiable() if by_board else set()
         for board, members in [*by_board.items()]:
-            if _is_bulk(members, windows := self._windows.of(board)):
+            windows, of_families = _without_families(self._windows.of(board))
+            if stale := unverifiable.intersection(of_families):
+                unchecked.append(await self._find_pairs([*map(range_of, members)], stale))
+            if not of_families and _is_bulk(members, windows):
                 unchecked.append(product(by_board.pop(board), windows))
             else:
                 unchecked.append(product(members, unverifiable.intersection(windows)))
@@ -247,6 +286,16 @@ class PolicyChanges:
             return change
         await self._log_writer.write(change)
         return Change()
+
+
+def _without_families(
+    windows: Sequence[MaterialisedWindow],
+) -> tuple[list[MaterialisedWindow], list[MaterialisedWindow]]:
+    """The windows that have members, and those that have pairs."""
+    return (
+        [window for window in windows if not window.board_window.board.is_family],
+        [window for window in windows if window.board_window.board.is_family],
+    )
 
 
 def _is_bulk(members: Sequence[bytes], windows: Sequence[MaterialisedWindow]) -> bool:

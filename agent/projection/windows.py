@@ -223,7 +223,7 @@ class MaterialisedWindows:
     def _write_index(self, name: str, change: Change) -> None:
         """Update a board's window index, in the change that adds or removes its windows."""
         board, key = self.policy.catalog.find(name), self._keys.window_index(name)
-        if board is None or board.definition is None:
+        if board is None or board.definition is None or board.is_family:  # no direct reads
             change.unlink(key)
             return
         ids = [each for each in self._boards.get(name, ()) if (name, each) not in self.ranges]
@@ -286,7 +286,8 @@ class MaterialisedWindows:
         window.expire(change, self.clock)
         window.wide = window.needs_wide = is_wide(meta, window.board_window)
         if window.stored:
-            self.clamp_suspects[window.id] = 0
+            if not window.board_window.board.is_family:  # there, the check reads every element
+                self.clamp_suspects[window.id] = 0
             self.column_ranges.adopt(window)
         is_current_tenure = meta.get(TENURE) == self.rebuild_queue.tenure
         if not window.board_window.computed:
@@ -527,7 +528,7 @@ class MaterialisedWindows:
         """Add the steps that write these members; returns how many of them have a window."""
         sets: dict[str, tuple[MaterialisedWindow, list[bytes]]] = {}
         count, hides = 0, self.policy.hides
-        hides_any = bool(self.policy.bans or self.policy.erased)
+        hides_any = self.policy.hides_any
         for space, run in groupby(members, attrgetter("space")):
             window = self._window_for_change(space, change)
             if window is None:

@@ -8,6 +8,7 @@
 -- The step `DROP set key` with the argument `member` unlinks the key if the member is not in the set.
 -- The step `RENAME source target` does nothing without a source, whose last member may be removed.
 -- The step `GROUPS set index members` has the updates for group_index.lua as its arguments.
+-- The steps `PADD` and `PREM` are like ZADD, and ZREM of one member, for the pairs of a family.
 -- Returns 1, or 0 where a guard does not hold.
 local guards = tonumber(ARGV[1])
 local at = 3
@@ -37,6 +38,12 @@ for _, step in ipairs(cmsgpack.unpack(ARGV[at])) do
     end
   elseif command == 'GROUPS' then
     update_groups(key, second, KEYS[indexes[3]], arguments)
+  elseif command == 'PADD' then
+    for i = 1, #arguments, 2 do
+      put_pair(key, arguments[i + 1], arguments[i])
+    end
+  elseif command == 'PREM' then
+    put_pair(key, arguments[1])
   elseif command == 'RENAME' then
     if redis.call('EXISTS', key) == 1 then
       redis.call(command, key, second)

@@ -142,11 +142,11 @@ class EstimatingRanks(Ranks):
     def _note_sizes(self, board_window: BoardWindow, reading: Reading, read_s: float) -> None:
         """Record a read of all shards that began at `read_s`."""
         key = _key_of(board_window)
-        if reading.total <= EXACT_RANKS:
+        if reading.total <= EXACT_RANKS or board_window.subboard is not None:  # always exact
             self._windows.pop(key, None)
             return
         window = self._windows[key] = self._windows.get(key) or _Window(board_window)
-        window.sizes = {shard: each.size for shard, each in reading.sets.items()}
+        window.sizes = reading.sizes
         window.checked_s, window.check_due_s = read_s, read_s + CHECK_S
 
     def _local_step(self, member: str, neighbors: int) -> Step:

@@ -6,12 +6,12 @@
 --          sorted_sets.py, and steps.py
 -- ARGV[2]  present if the read has other calls for other shards
 -- Returns  msgpack: {shard, packed watermark, packed meta, size} of the shards whose stamps are
---          outdated, the result of each step, and the details and the profiles of the returned rows,
---          by member
+--          outdated, the result of each step, the details and the profiles of the returned rows,
+--          by member, and for a subboard {shard, size} of each shard
 local call, tonumber, unpack, unpack_struct = redis.call, tonumber, unpack, struct.unpack
 local options, stamps, steps = cmsgpack.unpack(ARGV[1])
 local is_split = ARGV[2]
-local declared_b, low, ties, has_details, has_profiles, is_grouped, has_weights, is_coarse =
+local declared_b, low, ties, has_details, has_profiles, is_grouped, has_weights, is_coarse, label =
   unpack(options)
 local WATERMARK, SET, META, DETAILS, PROFILES = 1, 2, 3, 4, has_details and 5 or 4 -- a shard's keys
 local shard_count = #stamps / 5 -- shard, batch, lease, b, size
@@ -51,6 +51,14 @@ for i = 0, shard_count - 1 do
       set.meta, set.index, set.states = KEYS[at + META], KEYS[at + stride - 1], KEYS[at + stride]
     end
     sets[#sets + 1], by_shard[shard] = set, set
+  end
+end
+local subboard_totals = {}
+if label then -- from here on, `call` is only used on the sorted sets
+  call = subboard_commands(label)
+  for i, set in ipairs(sets) do
+    set.size = call('ZCARD', set.key)
+    subboard_totals[i] = {set.shard, set.size}
   end
 end
 local shared = ties == 'shared'
@@ -436,6 +444,10 @@ for i, fields in ipairs(steps) do
     for k, cut in ipairs(home and subject or {}) do
       parts[k] = count_better(home, string.format('%.17g', recode(cut[1], cut[2], declared_b, home.b)))
     end
+  elseif kind == 'labels' then
+    parts = home and labels_of(home.key, subject[1], subject[2], step.below) or {}
+  elseif kind == 'subboards' then
+    parts = home and subboard_sizes(home.key, subject, step.below) or {}
   elseif is_grouped then
     parts = group_step(step, sets, low, shared, is_coarse)
     part = kind ~= 'groups' and parts[1]
@@ -470,9 +482,13 @@ for _, set in ipairs(sets) do
     end
   end
   if shown and has_profiles and profiles_status(KEYS[set.at + WATERMARK], profiles_key) == 'C' then
-    for i, value in ipairs(fields_of(profiles_key, shown)) do
+    local members = label and {} or shown
+    for i = 1, label and #shown or 0 do
+      members[i] = split_at_nul(shown[i])
+    end
+    for i, value in ipairs(fields_of(profiles_key, members)) do
       profiles[shown[i]] = value or 'null'
     end
   end
 end
-return cmsgpack.pack({heads, results, details, profiles})
+return cmsgpack.pack({heads, results, details, profiles, subboard_totals})

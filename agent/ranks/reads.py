@@ -62,7 +62,7 @@ class Ranks:
     """Reads ranks from Redis. See `SortedSets` for the arguments and errors.
 
     `group` restricts a read to a group; for a page it must have a name. `profiles` adds the rows'
-    profiles to the reading.
+    profiles to the reading. For a subboard, the arguments are members, but the rows have pairs.
 
     look_up: reads exact times from the databases, to break ties.
     """
@@ -148,7 +148,7 @@ class Ranks:
 
         If `group` has a name, a member of another group is not ranked.
         """
-        step = self._member_step(member, neighbors, group)
+        step = self._member_step(board_window, member, neighbors, group)
         view = await self.latency.timed(self._run(board_window, step, profiles))
         if view.member_at is None and group is not None and group.name:
             return await self.page(board_window, 0, 0, group)
@@ -181,7 +181,7 @@ class Ranks:
         profiles: bool = False,
     ) -> list[View]:
         """Several members, each with its `neighbors`. With `group`, it may raise NoIndex."""
-        steps = [self._member_step(member, neighbors, group) for member in members]
+        steps = [self._member_step(board_window, member, neighbors, group) for member in members]
         source = self.sets.source(board_window, profiles, group is not None)
         if not board_window.encoding.is_coarse:
             return await self._views(source, steps)
@@ -204,7 +204,8 @@ class Ranks:
     ) -> View:
         """Up to AMONG_MAX distinct members, ranked among themselves."""
         assert 0 < len(members) <= AMONG_MAX
-        steps, reading = await self._read_members(board_window, "scores", members, profiles)
+        names = map(board_window.stored, members)
+        steps, reading = await self._read_members(board_window, "scores", names, profiles)
         rows = [
             (reading.composite(step.home, stored), member, step.home)
             for step, scores in zip(steps, reading.results, strict=True)
@@ -246,8 +247,10 @@ class Ranks:
                 self.sets.unreadable.failed(board_window, error, retry)
             raise
 
-    def _member_step(self, member: str, neighbors: int, group: Selection | None) -> Step:
-        name, kind = member.encode(), "around" if neighbors else "rank"
+    def _member_step(
+        self, board_window: BoardWindow, member: str, neighbors: int, group: Selection | None
+    ) -> Step:
+        name, kind = board_window.stored(member.encode()), "around" if neighbors else "rank"
         home = shard_of(name, len(self.sets.shards))
         return Step(kind, home, name, neighbors, neighbors, None, None, group)
 
@@ -312,7 +315,8 @@ class Ranks:
         if self.sets.own not in first.sets:
             first.lsn = second.lsn
         first.sets = {**second.sets, **first.sets}
-        first.total = sum(max(each.size, second.sets[n].size) for n, each in first.sets.items())
+        first.sizes = {n: max(size, first.sizes.get(n, 0)) for n, size in second.sizes.items()}
+        first.total = sum(first.sizes.values())
         first.as_of = least_as_of(first.as_of, second.as_of)
         return first
 

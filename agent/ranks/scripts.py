@@ -21,6 +21,7 @@ import msgspec
 from redis.exceptions import NoScriptError
 
 from agent.ranks.client import RankClient
+from agent.ranks.family_index import is_family_key
 from agent.ranks.group_index import UPDATES_MAX, IndexUpdate, index_keys, removals_in
 from agent.ranks.keys import DETAILS_SUFFIX, META_SUFFIX, Guard
 
@@ -34,7 +35,7 @@ STEP_ARGUMENTS_MAX = KEYS_MAX = 3_900
 pack: Callable[[Sequence[object]], bytes] = msgpack.Packer(use_bin_type=False).pack
 # Small steps of one call; Redis runs about a million per second.
 STEPS_MAX = 1_000
-_COMMANDS_WITHOUT_DATA = {"UNLINK", "DROP", "ZREM", "HDEL", "RENAME", "PEXPIRE", "PERSIST"}
+_COMMANDS_WITHOUT_DATA = {"UNLINK", "DROP", "ZREM", "PREM", "HDEL", "RENAME", "PEXPIRE", "PERSIST"}
 # The part that all keys of a window have in common.
 _WINDOW = re.compile(rb"lb:[^:]*:[^:]*:.*?(?=@|:(new|meta|groups|members|details)\b|$)")
 
@@ -64,9 +65,16 @@ class Script:
             return await client.pipeline([("EVAL", self.text, *tail) for tail in tails])
 
 
-APPLY = Script("group_index.lua", "apply.lua")
+APPLY = Script("group_index.lua", "family_index.lua", "apply.lua")
 HOLDING = Script("holding.lua")
-RANKS = Script("steps.lua", "lookups.lua", "group_ranks.lua", "ranks.lua")
+RANKS = Script(
+    "steps.lua",
+    "lookups.lua",
+    "group_ranks.lua",
+    "family_index.lua",
+    "family_ranks.lua",
+    "ranks.lua",
+)
 
 
 class _Step(msgspec.Struct):
@@ -161,7 +169,7 @@ class Change:
     def add(self, key: str, scores_and_members: Sequence[bytes]) -> None:
         """Set scores; scores and members alternate."""
         self._sets.add(key)
-        self._in_parts("ZADD", key, scores_and_members)
+        self._in_parts("PADD" if is_family_key(key) else "ZADD", key, scores_and_members)
 
     def _in_parts(self, command: str, key: str, arguments: Sequence[object]) -> None:
         adds = command not in _COMMANDS_WITHOUT_DATA
@@ -227,7 +235,7 @@ class Change:
     def remove(self, key: str, member: bytes) -> None:
         """Remove a member from a sorted set; Redis deletes an empty set."""
         self._sets.add(key)
-        self._step("ZREM", (key,), member)
+        self._step("PREM" if is_family_key(key) else "ZREM", (key,), member)
 
     def expire(self, key: str, ttl_ms: int) -> None:
         """Set the time to live of a key, if it exists."""

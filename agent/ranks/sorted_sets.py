@@ -49,7 +49,7 @@ class Source:
     sets: each shard as it was last read. It is replaced, never modified, because calls in flight
         rely on the stamps that they sent.
     reported, summary: the shards, known sets and heads of the last reply, which seldom differ from
-        the next one's, and the last four fields of its `Reading`.
+        the next one's, and the last five fields of its `Reading`.
     """
 
     def __init__(
@@ -64,7 +64,9 @@ class Source:
         self.has_details, self.has_profiles, self.is_grouped = has_details, has_profiles, is_grouped
         self.sets: Mapping[int, ShardSet] = {}
         self.reported: tuple[object, ...] = ()
-        self.summary: tuple[Mapping[int, ShardSet], int, int, Mapping[str, int | None]]
+        self.summary: tuple[
+            Mapping[int, ShardSet], Mapping[int, int], int, int, Mapping[str, int | None]
+        ]
         self._cleared_s = time.monotonic()
         self._keys: list[list[bytes]] = []
         has_weights = board_window.encoding.is_fractional and not is_grouped
@@ -82,7 +84,8 @@ class Source:
             self._keys.append([*map(str.encode, names)])
         order = board_window.encoding.b, board_window.encoding.low, board_window.encoding.ties
         flags = has_details, has_profiles, is_grouped, has_weights, board_window.encoding.is_coarse
-        self._options = pack((*order, *flags))
+        subboard = board_window.subboard
+        self._options = pack((*order, *flags, subboard is not None and subboard.label))
         self._unstamped = self._prefix(shards, _NO_SETS)
 
     def known(self) -> Mapping[int, ShardSet]:
@@ -123,6 +126,7 @@ class _Reply(msgspec.Struct):
     results: list[list[Any]]
     details: dict[bytes, bytes]
     profiles: dict[bytes, bytes]
+    subboard_sizes: list[tuple[int, int]]
 
 
 class Watermarks(Protocol):
@@ -213,6 +217,7 @@ class SortedSets:
             id(board_window.board),
             board_window.window,
             board_window.day,
+            board_window.subboard,
             has_profiles,
             is_grouped,
         )
@@ -418,7 +423,7 @@ class SortedSets:
         indexes: dict[int, list[int]] = {shard: [] for shard in (NO_SHARD, *shards)}
         for index, step in enumerate(steps):
             indexes[step.home if step.score is None else NO_SHARD].append(index)
-        known, merged = source.known(), _Reply([], [[] for _ in steps], {}, {})
+        known, merged = source.known(), _Reply([], [[] for _ in steps], {}, {}, [])
 
         async def fetch(node: RankClient, local: Sequence[int]) -> None:
             chosen = {shard: indexes[NO_SHARD] + indexes[shard] for shard in local}
@@ -428,6 +433,7 @@ class SortedSets:
             for shard, packed in zip(local, await RANKS.call_many(node, calls), strict=True):
                 reply = _Reply(*msgpack.unpackb(packed, raw=True))
                 merged.heads += reply.heads
+                merged.subboard_sizes += reply.subboard_sizes
                 merged.details.update(reply.details)
                 merged.profiles.update(reply.profiles)
                 for index, parts in zip(chosen[shard], reply.results, strict=True):
@@ -461,11 +467,12 @@ class SortedSets:
             source.reported = reported
             source.summary = (
                 sets,
+                {shard: each.size for shard, each in sets.items()},
                 sum(each.size for each in sets.values()),
                 sets[self.own].progress.lsn if self.own in sets else 0,
                 times[0] if len(times) == 1 else least_as_of(*times),
             )
-        return Reading(
+        reading = Reading(
             reply.results,
             reply.details or {},
             reply.profiles or {},
@@ -474,6 +481,10 @@ class SortedSets:
             source.board_window.encoding,
             *source.summary,
         )
+        if source.board_window.subboard is not None:
+            reading.sizes = dict.fromkeys(shards, 0) | dict(reply.subboard_sizes)
+            reading.total = sum(reading.sizes.values())
+        return reading
 
     async def _is_complete(self, board_window: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""

@@ -44,6 +44,8 @@ class Step(msgspec.Struct, frozen=True, gc=False):
     sample: the composites at the positions `subject` in shard `home`.
     counts: how many rows of shard `home` are better than each (score, tie) in `subject`.
     groups: the name, size and vacant seats of up to `below` groups that follow the value `subject`.
+    labels: in a family, up to `below` labels of a member; `subject` has it and the least label.
+    subboards: up to `below` labels in shard `home` from `subject` on, each with its size.
 
     The anchor is the row of the member `subject`, or else the one given by `score` and `tie`.
     With `tie_rows_max`, a member's `rank` or `around` may also return whole ties up to that size.
@@ -118,6 +120,7 @@ class Reading(msgspec.Struct):
     """What each step returned, and the sets it came from.
 
     lsn: of this process's shard; 0 if that was not read.
+    sizes, total: the number of members by shard and in all, of the subboard if one was read.
     details, profiles: by member, as Redis stores them. A member that is missing is unknown.
     is_split: each shard was read separately, so a member was located only in its own shard, and
         the rows of slices were not looked up.
@@ -130,6 +133,7 @@ class Reading(msgspec.Struct):
     is_grouped: bool
     declared: ScoreEncoding
     sets: Mapping[int, ShardSet]
+    sizes: Mapping[int, int]
     total: int
     lsn: int
     as_of: Mapping[str, int | None]

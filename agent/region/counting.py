@@ -20,12 +20,14 @@ from agent.errors import (
     Refused,
 )
 from agent.limits import INT64_MAX
+from agent.pairs import is_family
 from agent.region.abbreviation import rounded
 from agent.region.consistency import Freshness
 from agent.region.rank_region import RankRegion
 from agent.region.ranked_entry import RankedEntry
 from agent.region.region import Region
 from agent.region.shard_client import ShardCall
+from agent.region.subboard_entries import paired_entries
 from agent.replica.entries import Write
 from agent.replica.operation import Written
 from agent.scheduling import pace
@@ -146,10 +148,12 @@ async def _count(
     """Count entries in this shard; raises as `count_in`."""
     counts, catalog, requested = region.counts, region.queue.state.catalog, by_board
     size = sum([len(board_entries.entries) for board_entries in by_board])
-    errors: list[EntryError] = []
     try:
+        by_board, errors = paired_entries(catalog, by_board, partial=options.partial)
+        is_as_requested = by_board is requested
         if options.partial:
-            by_board, errors = region.rates.take_some(catalog, by_board)
+            by_board, limited = region.rates.take_some(catalog, by_board)
+            errors += limited
         else:
             region.rates.take(catalog, by_board)
         try:
@@ -184,7 +188,7 @@ async def _count(
     if options.replicated and accepted:
         await _wait_replicated(region, receipt, errors)
     answers: Sequence[EntryAnswer | None]
-    if len(by_board) == 1 and not errors:  # the hot path
+    if len(by_board) == 1 and is_as_requested and not errors:  # the hot path
         answers = _answers(receipt, by_board[0], written.scores[0], notes[0])
     else:
         by_index: dict[int, EntryAnswer] = {}
@@ -273,6 +277,9 @@ def _answers(
             answer.board_closed = True
         if note.counted_ms is not None:
             answer.duplicate, answer.counted_at = True, rfc3339(note.counted_ms)
+    if is_family(board_entries.board):
+        for answer in answers:
+            answer.member = answer.member.rpartition("\0")[0]
     board = receipt.state.catalog.find(board_entries.board)
     if board is None or board.definition is None:
         return answers

@@ -13,6 +13,7 @@ from cachetools import TTLCache
 from agent.boards.bans import BanIndex
 from agent.boards.catalog import Board, BoardWindow, Catalog
 from agent.boards.erasures import Erasures
+from agent.boards.families import Subboard
 from agent.boards.windows.retention_marks import RetentionMarks
 from agent.config import Config
 from agent.errors import Refused
@@ -118,16 +119,17 @@ class RankRegion(ABC):
             newest: the number of their version, if shard 0 has just reported it.
         """
 
-    def origin(self, board: Board) -> str:
+    def origin(self, board: Board, subboard: Subboard | None = None) -> str:
         """`RING:SECRET_ID:GENERATION`, by which an import recognizes a saved response.
 
         The ID of the secret distinguishes rings with the same name, such as the default one.
         """
         secret_id = name_of_secret(self.secrets.current()[0])
-        return f"{ring_name(self.config.ring.name)}:{secret_id}:{board.generation}"
+        resets = board.generation + (subboard.generation if subboard else 0)
+        return f"{ring_name(self.config.ring.name)}:{secret_id}:{resets}"
 
     def window(self, name: str, text: str | None) -> BoardWindow:
-        """A window or range of a board in use, for a read of Redis; see window_lookup.py."""
+        """A window or range of a board or subboard, for a read of Redis; see window_lookup.py."""
         return self._find_window(name, text, ranked_window)
 
     def retained_window(self, name: str, text: str | None) -> BoardWindow:
@@ -135,8 +137,15 @@ class RankRegion(ABC):
         return self._find_window(name, text, retained_window)
 
     def _find_window(self, name: str, text: str | None, lookup: WindowLookup) -> BoardWindow:
-        state = self.state
-        board = state.catalog.board(name)
+        board, subboard = self.state.catalog.select(name)
+        board_window = self.whole_window(board, text, lookup)
+        return board_window if subboard is None else board_window._replace(subboard=subboard)
+
+    def whole_window(
+        self, board: Board, text: str | None, lookup: WindowLookup = ranked_window
+    ) -> BoardWindow:
+        """Like `window`, but for a family it has the pairs of all subboards."""
+        state, name = self.state, board.name
         board_window = self.windows.get((name, text))
         if board_window is not None and board_window.board is board:
             window = board_window.window
@@ -157,7 +166,7 @@ class RankRegion(ABC):
         """Whether a window has neither expired nor moved, and its board was not redefined."""
         old = board_window.board
         try:
-            new = self.window(old.name, board_window.window.id)
+            new = self.whole_window(self.state.catalog.board(old.name), board_window.window.id)
         except Refused:
             return False
         is_same_board = (new.board.generation, new.board.version) == (old.generation, old.version)

@@ -19,7 +19,7 @@ from agent.boards.definition import Rate
 from agent.boards.rules.counting import BoardEntries
 from agent.entry import Entry
 from agent.errors import EntryError, RateLimited
-from agent.limits import BATCH_ERRORS_SHOWN_MAX, MEMBER_BYTES_MAX
+from agent.limits import BATCH_ERRORS_SHOWN_MAX, STORED_MEMBER_BYTES_MAX
 
 NS_PER_S = 10**9
 MEMBERS_MAX = 100_000
@@ -110,7 +110,8 @@ def _count_by_member(
     return Counter(
         (board_entries.board, entry.member)
         for index, entry in zip(board_entries.indexes, board_entries.entries, strict=True)
-        if 0 < len(entry.member) <= MEMBER_BYTES_MAX and (indexes is None or index in indexes)
+        if 0 < len(entry.member) <= STORED_MEMBER_BYTES_MAX
+        and (indexes is None or index in indexes)
     )
 
 
@@ -118,7 +119,8 @@ def _rate_limit_error(
     board_entries: BoardEntries, member: str, count: int, rate: Rate, excess_s: float
 ) -> RateLimited:
     limit = f"{rate.per_member} entries per {rate.per_s} s"
-    text = f"{member[:80]!r} exceeded the board's rate limit of {limit} on this agent"
+    name = member.partition("\0")[0]  # on a family, `member` is a pair
+    text = f"{name[:80]!r} exceeded the board's rate limit of {limit} on this agent"
     if count > rate.per_member:
         wait_s = rate.per_s
         text += f"; this request alone has {count}"

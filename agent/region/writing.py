@@ -51,7 +51,7 @@ async def write(
 def _knows_boards(region: RankRegion, by_board: Sequence[BoardEntries]) -> bool:
     catalog = region.state.catalog
     for own in by_board:
-        if (board := catalog.find(own.board)) is None or board.definition is None:
+        if (board := catalog.defining(own.board)) is None or board.definition is None:
             return False
     return True
 

@@ -17,7 +17,7 @@ from agent.crdt.space import ERASED_SPACE
 from agent.crdt.total import Total
 from agent.errors import ExchangeRefused
 from agent.gossip.peers import Peers
-from agent.limits import INT64_MAX, MEMBER_BYTES_MAX, SLOT_BYTES_MAX
+from agent.limits import INT64_MAX, SLOT_BYTES_MAX, STORED_MEMBER_BYTES_MAX
 from agent.repair.page_compare import Pair
 from agent.repair.range_calls import Ranges
 from agent.repair.verdict import PeerCell, Verdict, Wanted, judge, repair_of
@@ -130,7 +130,7 @@ class CellRepair:
         requested = [
             Wanted(key, *(part if type(part) is int else INT64_MAX for part in cell.row[6:8]))
             for key, (cell, _, _) in corrupt.items()
-            if len(key[1]) <= MEMBER_BYTES_MAX and 0 < len(key[2]) <= SLOT_BYTES_MAX
+            if len(key[1]) <= STORED_MEMBER_BYTES_MAX and 0 < len(key[2]) <= SLOT_BYTES_MAX
         ]
         async with asyncio.TaskGroup() as tasks:
             fetches = {

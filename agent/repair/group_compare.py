@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from agent.boards.catalog import BoardWindow
 from agent.projection.projected import Projected
 from agent.ranks.client import RankClient
+from agent.ranks.family_index import is_family_key
 from agent.ranks.group_index import (
     ID_BYTES,
     NO_ID,
@@ -19,6 +20,7 @@ from agent.ranks.group_index import (
 from agent.ranks.scripts import Script
 
 STRAYS = Script("group_strays.lua")
+FAMILY_STRAYS = Script("family_index.lua", "family_strays.lua")
 STRAYS_PAGE = 500  # elements per script call
 
 
@@ -70,12 +72,15 @@ async def indexed_groups(
 
 
 async def count_strays(client: RankClient, set_key: str, start: int) -> tuple[int, int]:
-    """Check one page of the index for elements that no member's entry accounts for.
+    """Check one page of an index or a family's set for elements that no member accounts for.
 
     Returns their number and the size of the index. The page is the first one if the index
     is small; otherwise `start` wraps around.
     """
-    strays, size = await STRAYS.call(client, index_keys(set_key), [start, STRAYS_PAGE])
+    script, keys = (
+        (FAMILY_STRAYS, [set_key]) if is_family_key(set_key) else (STRAYS, index_keys(set_key))
+    )
+    strays, size = await script.call(client, keys, [start, STRAYS_PAGE])
     return strays, size
 
 

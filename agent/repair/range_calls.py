@@ -39,7 +39,7 @@ from agent.gossip.frame import (
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
 from agent.gossip.wire import check_tables, pack_rows, read_row
-from agent.limits import INT64_MIN, MEMBER_BYTES_MAX, SLOT_BYTES_MAX, SPACE_BYTES_MAX
+from agent.limits import INT64_MIN, SLOT_BYTES_MAX, SPACE_BYTES_MAX, STORED_MEMBER_BYTES_MAX
 from agent.repair.page_compare import Page, PageAnswer, PeerRow, Position, answer_page
 from agent.repair.verdict import PeerCell, Wanted, peer_cell
 from agent.replica.membership import Ring, RingAgent, agent_key
@@ -244,7 +244,7 @@ def _read_compared(fields: tuple[Any, ...], space: bytes) -> PageAnswer:
 
 def _read_position(value: Any, field: str) -> Position:
     member, slot = array(value, field, 2)
-    return octets(member, field, MEMBER_BYTES_MAX), octets(slot, field, SLOT_BYTES_MAX)
+    return octets(member, field, STORED_MEMBER_BYTES_MAX), octets(slot, field, SLOT_BYTES_MAX)
 
 
 def _bounded(value: Any, field: str) -> tuple[Any, ...]:

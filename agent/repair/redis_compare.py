@@ -24,6 +24,7 @@ from agent.projection.policy import policy_of
 from agent.projection.window import EXPIRY_SLACK_MS, MaterialisedWindow
 from agent.projection.windows import MaterialisedWindows
 from agent.ranks.client import RankClient
+from agent.ranks.family_index import row_in, scan, stored_scores
 from agent.ranks.keys import (
     AS_OF,
     MOVING_FIELDS,
@@ -98,7 +99,9 @@ class WindowComparer(Comparer[RankEntry]):
     async def compare_sample(self, random: Random) -> Comparison:
         """Compare the best and some random members; all of them if the sizes differ."""
         result = await super().compare_sample(random)
-        sizes = None if result.reason else await self._sizes()
+        # The expected size of a family is known only after reading all of its pairs.
+        is_skipped = result.reason or self._board_window.board.is_family
+        sizes = None if is_skipped else await self._sizes()
         if sizes is None or sizes[0] == sizes[1] or sizes[0] >= TOTAL_MEMBERS_MAX:
             return result
         result = await self.compare_all()
@@ -109,6 +112,8 @@ class WindowComparer(Comparer[RankEntry]):
         order = () if self._board_window.encoding.low else ("REV",)
         best = await self._client.command("ZRANGE", self._key, 0, TOP - 1, *order)
         in_redis = await self._client.command("ZRANDMEMBER", self._key, SAMPLE // 2)
+        if self._board_window.board.is_family:
+            best, in_redis = [], [row_in(element)[0] for element in in_redis]
         # Members that Redis lacks are found only among those of SQLite.
         in_sqlite, _ = await self._members_after(random.choice([b"", *in_redis]), SAMPLE // 2)
         members = [*dict.fromkeys([*best, *in_redis, *in_sqlite[: SAMPLE // 2]])]
@@ -120,7 +125,7 @@ class WindowComparer(Comparer[RankEntry]):
 
     async def _check_strays(self, start: int, result: Comparison) -> int:
         """Report the stray elements of one page of the group index; returns the index's size."""
-        if not self._board_window.definition.groups:
+        if not (self._board_window.definition.groups or self._board_window.board.is_family):
             return 0
         strays, size = await count_strays(self._client, self._key, start)
         if strays:
@@ -187,13 +192,13 @@ class WindowComparer(Comparer[RankEntry]):
     # --- Redis -----------------------------------------------------------------------------
 
     async def _scan_redis(self, cursor: int) -> tuple[int, list[bytes]]:
-        response = await self._client.command("ZSCAN", self._key, cursor, "COUNT", self._page)
-        return int(response[0]), [member for member, _ in response[1]]
+        cursor, rows = await scan(self._client, self._key, cursor, self._page)
+        return cursor, [member for member, _ in rows]
 
     async def _read_redis(self, members: Collection[bytes]) -> dict[bytes, RankEntry]:
         if not members:
             return {}
-        scores = await self._client.command("ZMSCORE", self._key, *members)
+        scores = await stored_scores(self._client, self._key, members)
         declared = stored = self._board_window.encoding
         if declared.headroom:
             meta_key = self._client.keys.meta(self._board, self._board_window.window.id)
@@ -207,7 +212,7 @@ class WindowComparer(Comparer[RankEntry]):
             indexed = await indexed_groups(self._client, self._key, members)
         return {
             name: RankEntry(
-                None if score is None else declared.recode(int(float(score)), stored),
+                None if score is None else declared.recode(int(score), stored),
                 None if text is None else text.decode(errors="replace"),
                 groups,
             )

@@ -23,6 +23,9 @@ BUCKETS = "buckets"
 REPAIRS = "repairs"
 """The agent releases no held window that has a corrected score, until it is revised."""
 
+FAMILIES = "families"
+"""The agent assigns a family's pairs to the shard, bans and erasures of their members."""
+
 OLDEST_PEER = "0.10.0"
 OLDEST_PEER_FEATURE = "undo"
 """The oldest release that can share a ring with this one, and a name that it introduced."""
@@ -38,5 +41,5 @@ _REQUIRED_BY_OLDEST_PEER = (
 # fmt: on
 
 FEATURES = frozenset(
-    {BUCKETS, EXACT_TIES, KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, REPAIRS}
+    {BUCKETS, EXACT_TIES, FAMILIES, KEPT_COUNTERS, ONE_LIST, OLDEST_PEER_FEATURE, REPAIRS}
 ).union(_REQUIRED_BY_OLDEST_PEER)

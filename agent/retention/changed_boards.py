@@ -14,7 +14,7 @@ from heapq import heappop, heappush
 from agent.boards.catalog import Catalog
 from agent.boards.finals.protocol import PASSING_KINDS
 from agent.crdt.slot import Kind
-from agent.crdt.space import BOARDS_SPACE, MARKS_SPACE, board_name
+from agent.crdt.space import BOARDS_SPACE, DEFINED_NAME, MARKS_SPACE, board_name
 from agent.replica.state import State
 from agent.scheduling.agenda import Agenda, ChangeLog
 from agent.store.committer import Commit
@@ -40,7 +40,7 @@ class ChangedBoards:
 
     def add(self, boards: Iterable[str]) -> None:
         """Record changes, such as those that no commit shows."""
-        if names := sorted({*boards} - {""}):
+        if names := sorted(filter(DEFINED_NAME.fullmatch, {*boards})):
             self.log.add(names)
             for agenda in self._agendas:
                 agenda.wake(names)

@@ -41,7 +41,7 @@ class WindowAnswer(_Fresh):
 
 def window_fields(board_window: BoardWindow, fresh: Freshness) -> dict[str, Any]:
     """The fields of a `WindowAnswer`."""
-    return {"board": board_window.board.name, "window": board_window.window.id, **fresh._asdict()}
+    return {"board": board_window.board_name, "window": board_window.window.id, **fresh._asdict()}
 
 
 class ComparedWindow(msgspec.Struct):

@@ -21,12 +21,11 @@ from agent.boards.bans import (
     board_in,
     board_scope,
     history_of,
-    scopes_over,
     window_in,
 )
 from agent.boards.erasures import ban_scope
 from agent.crdt.slot import Kind
-from agent.crdt.space import BANS_SPACE, BOARD_NAME
+from agent.crdt.space import BANS_SPACE, DEFINED_NAME
 from agent.entry import Time, check_not_seconds, name_bytes, rfc3339, time_ms
 from agent.errors import Malformed, OutOfRange, TooLarge
 from agent.limits import HISTORY_BANS_MAX, PAGE_DEFAULT, TIME_MS_MAX
@@ -80,7 +79,8 @@ class BanAnswer(msgspec.Struct):
     `hidden` is true if this ban or a global ban hides the member. `until`, `reason`, `by` and `at`
     describe the latest change and are null if there is none. `history` lists retained changes,
     newest first. PUT and DELETE responses include `changed` and `position`. PUT responses also
-    include `scored`: whether the member has data on this board (on any board for a global ban).
+    include `scored`: whether the member has data on this board or in its family (on any board for a
+    global ban).
     Their `like_boards` lists the `distinct` boards, if any, where the member's likes still count.
     Their `merged` is `out` if the member was merged into another, `in` if another was merged into
     it, `both`, `unknown` or null. Ban the other ID too. It is absent for an item.
@@ -144,8 +144,7 @@ class PutBan(PutGlobalBan, kw_only=True):
 @action("admin", writes=True, placement="policy")
 async def put_ban(context: Context, request: PutBan) -> BanAnswer:
     """Ban a member from a board, or update the ban."""
-    board = context.services.queue.state.catalog.board(request.board)
-    return await _set(context, request, board.scope)
+    return await _set(context, request, context.services.state.catalog.scope_of(request.board))
 
 
 @action("admin", writes=True, placement="policy")
@@ -209,12 +208,14 @@ async def show_ban_everywhere(context: Context, request: ShowGlobalBan) -> BanAn
 async def _scope_of(services: Services, name: str, member: str) -> str:
     """The scope of a board. One that is not in use is rejected, unless it has banned the member."""
     catalog = services.queue.state.catalog
-    if BOARD_NAME.fullmatch(name) and not ((board := catalog.find(name)) and board.definition):
+    if DEFINED_NAME.fullmatch(name) and not (
+        (board := catalog.defining(name)) and board.definition
+    ):
         scopes = (name, board_scope(name, items=True))
         by_key = {ban_key(name_bytes(member), scope): scope for scope in scopes}
         if bans := await services.async_store.read(lambda at: at.values_of(by_key)):
             return by_key[max(bans, key=lambda key: ban_of("", bans[key]).on)]
-    return catalog.board(name).scope
+    return catalog.scope_of(name)
 
 
 async def _set(context: Context, request: PutGlobalBan, scope: str) -> BanAnswer:
@@ -222,7 +223,8 @@ async def _set(context: Context, request: PutGlobalBan, scope: str) -> BanAnswer
     until_ms = _until_ms(request.terms.until, context.services.board_now_ms())
     reason = checked_reason(request.terms.reason)
     cells = await cell_counts(context.services, member)
-    scored = scope in cells if scope else bool(of_player(cells).keys() - {BANS})
+    board = context.services.state.catalog.defining(board_in(scope))
+    scored = board.scope in cells if board else bool(of_player(cells).keys() - {BANS})
     operation = SetBan(member, scope, until_ms, reason, context.caller.name[:BY_CHARACTERS_MAX])
     receipt = await context.services.queue.submit(operation)
     answer = await _changed(context.services, request.member, scope, receipt, scored)
@@ -263,18 +265,17 @@ async def _status(services: Services, name: str, scope: str, state: State) -> Ba
     member = name_bytes(name)
     start = bytes([Kind.FLAG]) + scope.encode() + b"\0"
     most = HISTORY_BANS_MAX * max(1, len(state.ring.agents))
-    scopes = {ban_key(member, each): each for each in scopes_over(scope)}
+    scopes = {ban_key(member, each): each for each in state.catalog.scopes_over(scope)}
     values, slots = await services.async_store.read(
         lambda at: (at.values_of(scopes), at.slots_from(BANS_SPACE, member, start, b"", most))
     )
     standing = {scopes[key]: ban_of(scopes[key], value) for key, value in values.items()}
     ban = standing.get(scope)
-    hiding = [each for each in (ban, standing.get(EVERYWHERE)) if each is not None and each.on]
     return BanAnswer(
         board=board_in(scope) or None,
         member=name,
         banned=ban is not None and ban.on,
-        hidden=bool(hiding),
+        hidden=any(each.on for each in standing.values()),
         **(dict.fromkeys(_Set.__struct_fields__) if ban is None else _set_as(ban)),
         history=[ban_change(each) for each in history_of(slots, scope)],
     )
@@ -297,11 +298,12 @@ class ListBans(ReadAfter):
 @action("admin", boards="any", placement="policy_copy")
 async def list_bans(context: Context, request: ListBans) -> BansAnswer:
     """List active bans."""
-    board = context.services.state.catalog.find(request.board or "")
+    catalog = context.services.state.catalog
+    board = catalog.defining(request.board or "")
 
     def is_shown(scope: str) -> bool:
         if board is not None and board.definition is not None:
-            return scope in scopes_over(board.scope)
+            return scope in catalog.scopes_over(catalog.scope_of(request.board or ""))
         if scope == EVERYWHERE or window_in(scope):
             return scope == EVERYWHERE
         name = board_in(scope)

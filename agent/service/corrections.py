@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from agent.boards.catalog import Board
 from agent.boards.rules.base import Standing
 from agent.crdt import body
+from agent.crdt.space import board_prefix
 from agent.entry import (
     Entry,
     KeyText,
@@ -22,13 +25,17 @@ from agent.entry import (
     rfc3339,
     time_ms,
 )
-from agent.errors import Forbidden, Malformed
+from agent.errors import Forbidden, Indefinite, Malformed, Refused
 from agent.limits import DATA_BYTES_MAX, MEMBER_BYTES_MAX
+from agent.pairs import is_family, label_in, pair_of
 from agent.region.consistency import AsOf
 from agent.replica.corrections import Correct, adjustable_board
 from agent.replica.operation import Corrected
 from agent.service.dispatch import Context, Request, action
 from agent.service.finals.held import held_space
+from agent.service.paging import check_open
+
+REMOVALS_AT_ONCE = 25  # from the boards of a family; other writes wait behind them
 
 
 class ScoreCorrection(msgspec.Struct, forbid_unknown_fields=True):
@@ -62,7 +69,8 @@ class CorrectionAnswer(msgspec.Struct):
 
     `changed` is false if this correction or a later one was already known.
     `held` is present and true if the window is held for review. Its final standings then get the
-    new score only with a revision.
+    new score only with a revision. A removal from a whole family lists the `boards` on which the
+    member had a score, instead of the scores.
     """
 
     board: str
@@ -75,6 +83,7 @@ class CorrectionAnswer(msgspec.Struct):
     as_of: AsOf
     max_lag_ms: int | None
     held: bool | UnsetType = UNSET
+    boards: list[str] | UnsetType = UNSET
 
 
 class CorrectionRequest(Request, kw_only=True):
@@ -99,12 +108,59 @@ async def remove_score(context: Context, request: RemoveScore) -> CorrectionAnsw
     """Remove a member's score from a `sum`, `best` or `latest` board. Later entries count again.
 
     On a grow-only board, or in a window that is held for review, this requires the `admin` scope.
+    With the name of a family, it removes the member's score from each of its boards.
     """
-    board = context.services.queue.state.catalog.board(request.board)
+    catalog = context.services.queue.state.catalog
+    board = (
+        catalog.board(request.board)
+        if is_family(request.board)
+        else catalog.select(request.board)[0]
+    )
     if board.scoring.settings.grow_only and "admin" not in context.caller.scopes:
         raise Forbidden(f"board {board.name!r} only grows; removing a score requires scope 'admin'")
     entry = Entry(request.member, at=request.at, key=request.key)
+    if is_family(request.board):
+        return await _remove_from_family(context, request, entry)
     return await correct(context, request, entry, request.reason or "")
+
+
+async def _remove_from_family(
+    context: Context, request: RemoveScore, entry: Entry
+) -> CorrectionAnswer:
+    """Remove a member's score from each subboard on which this agent has one."""
+    services, member, answers = context.services, name_bytes(entry.member), list[CorrectionAnswer]()
+    at_ms, _ = _order(entry, services.board_now_ms())
+    check_open(services.state, member, scope=services.state.catalog.scope_of(request.board))
+    prefix = board_prefix(request.board)
+    located = await services.async_store.read(lambda snapshot: snapshot.locate([member], prefix))
+    catalog = services.state.catalog
+    labels = sorted({label_in(pair) for space, pair in located if catalog.window_of(space)})
+    subboards = [each for label in labels if (each := catalog.subboard_with(request.board, label))]
+    for start in range(0, len(subboards), REMOVALS_AT_ONCE):
+        removals = [
+            correct(context, replace(request, board=each.name), entry, request.reason or "")
+            for each in subboards[start : start + REMOVALS_AT_ONCE]
+        ]
+        outcomes = await asyncio.gather(*removals, return_exceptions=True)
+        answers += (each for each in outcomes if isinstance(each, CorrectionAnswer))
+        if error := next((each for each in outcomes if isinstance(each, BaseException)), None):
+            if isinstance(error, Refused) and answers and not request.preview:
+                raise Indefinite(f"only some scores were removed: {error}", hint="repeat it")
+            raise error
+    state = services.queue.state
+    return CorrectionAnswer(
+        board=request.board,
+        member=entry.member,
+        changed=any(each.changed for each in answers),
+        at=rfc3339(services.board_now_ms() if at_ms is None else at_ms),
+        previous={},
+        score={},
+        position=services.position(state),
+        **services.freshness.of(state)._asdict(),
+        boards=[
+            each.board for each in answers if any(it is not None for it in each.previous.values())
+        ],
+    )
 
 
 class SetScore(CorrectionRequest):
@@ -120,7 +176,8 @@ async def set_score(context: Context, request: SetScore) -> CorrectionAnswer:
     `window` is required if the board has several, not counting sliding windows. It must be open,
     or held for review.
     """
-    board = adjustable_board(context.services.queue.state, request.board)
+    state = context.services.queue.state
+    board = adjustable_board(state, state.catalog.select(request.board)[0].name)
     names = [counted.series.name for counted in board.counted if counted.shown]
     if request.window is None and len(names) > 1:
         raise Malformed(
@@ -142,12 +199,14 @@ async def correct(
 ) -> CorrectionAnswer:
     """Set the score of `entry`, or remove the member's if it has none, in the member's shard."""
     services = context.services
-    board = services.queue.state.catalog.board(request.board)
+    board, subboard = services.queue.state.catalog.select(request.board)
     now_ms = services.board_now_ms()
     at_ms, key = _order(entry, now_ms)
     if reason:
         name_bytes(reason, "reason")
     member, window = name_bytes(entry.member), request.window
+    if subboard is not None:
+        member = pair_of(member, subboard.label)
     held = None
     if window is not None:
         held = await held_space(context, board, window, now_ms if at_ms is None else at_ms)
@@ -168,7 +227,7 @@ async def correct(
     outcome = receipt.answer
     assert isinstance(outcome, Corrected)
     return CorrectionAnswer(
-        board=board.name,
+        board=request.board,
         member=entry.member,
         changed=outcome.changed,
         at=rfc3339(outcome.at_ms),

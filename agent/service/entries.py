@@ -91,14 +91,14 @@ async def write_entries_of_boards(context: RankContext, request: WriteBoardEntri
         entries.append(entry)
         indexes.append(index)
     catalog = context.services.state.catalog
-    await refresh_if_rejected(context.services, lambda: [*map(catalog.board, by_board)])
+    await refresh_if_rejected(context.services, lambda: [*map(catalog.select, by_board)])
     if request.has_ranking:
         await check_ranking(context, request, len(request.entries), *by_board)
     accepted, refused = list[BoardEntries](), list[EntryError]()
     for board, (entries, indexes) in by_board.items():
         try:
             context.caller.check_board(board)
-            context.services.state.catalog.writable(board)
+            context.services.state.catalog.select(board, to_write=True)
         except Refused as error:
             if not request.partial:
                 error.errors = errors_of([(indexes[0], error)])

@@ -28,7 +28,7 @@ from agent.crdt.space import (
     is_own,
 )
 from agent.entry import name_bytes, rfc3339
-from agent.errors import Conflict, NotFound, Refused
+from agent.errors import NotFound, Refused
 from agent.region.shard_client import ShardCall
 from agent.replica.features import KEPT_COUNTERS
 from agent.replica.moderation import Erase
@@ -36,6 +36,7 @@ from agent.replica.state import State
 from agent.service.answers import time_text
 from agent.service.dispatch import Context, Merged, Request, action
 from agent.service.erased_winners import disqualify_rescored_rows
+from agent.service.features import require_in_all_shards
 from agent.service.merge_status import MergeStatus, merge_status
 from agent.service.services import Services
 from agent.store.snapshot import SqliteSnapshot
@@ -91,7 +92,6 @@ class ErasureAnswer(msgspec.Struct):
 
 SHARD_CELLS = ShardCall("cells", bytes, dict[str, int])
 SHARD_RECEIPTS = ShardCall("receipt", bytes, ErasureAnswer)
-SHARD_REQUIRE = ShardCall("require_feature", str, bool)
 
 
 class EraseMember(Request):
@@ -116,7 +116,7 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
         answer.merged, answer.kept_counter = merged, kept_counter
         return answer
     if not services.queue.state.erased.closed(member):
-        await _require_kept_counters(services)
+        await require_in_all_shards(services, KEPT_COUNTERS)
     await disqualify_rescored_rows(services, member)
     receipt = await services.queue.submit(Erase(member, token_bytes(KEY_BYTES)))
     answer = await _of_all_shards(services, await receipt_of(services, name))
@@ -128,28 +128,6 @@ async def erase_member(context: Context, request: EraseMember) -> ErasureAnswer:
     answer.like_boards = like_boards(context) or UNSET
     answer.merged, answer.kept_counter = merged, kept_counter
     return answer
-
-
-async def _require_kept_counters(services: Services) -> None:
-    """Reject an erasure while an agent of any reachable shard would delete the counter."""
-    shards = services.shards
-    services.queue.state.ring.require(KEPT_COUNTERS)
-    asked = (SHARD_REQUIRE.ask(shards, shard, KEPT_COUNTERS) for shard in shards.others)
-    for error in await asyncio.gather(*asked, return_exceptions=True):
-        if isinstance(error, Refused) and error.code in ("feature_unsupported", "unknown_route"):
-            raise Conflict(
-                "feature_unsupported",
-                f"feature {KEPT_COUNTERS!r} is not supported by every shard",
-                hint="upgrade every agent of the ring first",
-            )
-        if isinstance(error, BaseException) and not isinstance(error, Refused):
-            raise error
-
-
-@SHARD_REQUIRE
-async def _require_here(services: Services, feature: str) -> bool:
-    services.queue.state.ring.require(feature)
-    return True
 
 
 class ShowErasure(Request):
@@ -317,7 +295,7 @@ def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
     can't be found by name.
     """
     counts: dict[str, int] = {}
-    for space, _ in sorted(snapshot.locate([member])):
+    for space, stored in sorted(snapshot.locate([member])):
         if is_own(space) and space not in (BANS_SPACE, PROFILES_SPACE):
             continue
         decoded = decode_space(space)
@@ -325,7 +303,7 @@ def cells_in(snapshot: SqliteSnapshot, member: bytes) -> dict[str, int]:
             continue
         board = BANS if space == BANS_SPACE else decoded.board
         left = CELLS_COUNTED_MAX - counts.get(board_scope(board, items=holds_items(space)), 0)
-        for row in snapshot.rows_of_member(space, member, left) if left > 0 else ():
+        for row in snapshot.rows_of_member(space, stored, left) if left > 0 else ():
             is_record = space == PROFILES_SPACE and row.slot != PROFILE_SLOT
             scope = MERGES if is_record else board_scope(board, items=is_of_item(row))
             counts[scope] = counts.get(scope, 0) + 1

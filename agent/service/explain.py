@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from agent.boards.bans import Ban, board_in, scopes_over
+from agent.boards.bans import Ban, board_in
 from agent.boards.catalog import Board, BoardWindow
 from agent.boards.rules.base import ExplainedCell, Standing
 from agent.boards.rules.combining import sliding_cells
@@ -28,6 +28,7 @@ from agent.crdt.space import decode_space
 from agent.crdt.transfer import sliding_slot
 from agent.entry import Score, rfc3339
 from agent.errors import Unavailable
+from agent.pairs import member_of
 from agent.projection.expected import read_standings
 from agent.ranks.views import Ranked, View
 from agent.region.range_reads import prepare_range
@@ -209,7 +210,9 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
     standing, entry = read.standing, None if view is None else view.member
     hidden = state.bans.hides(name, board_window.scope)
     bans = (
-        await services.async_store.read(lambda snapshot: snapshot.bans_of(name)) if hidden else []
+        await services.async_store.read(lambda snapshot: snapshot.bans_of(member_of(name)))
+        if hidden
+        else []
     )
     counted = standing or (entry if board_window.computed else None)
     more = {
@@ -227,7 +230,7 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
     ]
     return ExplainAnswer(
         **window_fields(board_window, cells.fresh),
-        generation=board.generation,
+        generation=(board_window.subboard or board).generation,
         version=board.version,
         rule=board_window.definition.rule,
         member=request.member,
@@ -239,7 +242,7 @@ async def explain(context: Context, request: MemberRead) -> ExplainAnswer:
         sums=_sums(read.parts, amounts),
         keys=[_key(caller, state, keyed, amounts) for keyed in read.keys[:PARTS_MAX]],
         more=more,
-        bans=_bans(bans, board.scope),
+        bans=_bans(bans, state.catalog.scopes_over(state.catalog.scope_of(request.board))),
         disqualification=next(
             (
                 DisqualificationPart(ban.reason, ban.by, rfc3339(ban.at_ms))
@@ -268,9 +271,10 @@ async def _read_both(
             return read, None, "the window is past its `keep`, so it has no live ranks"
         try:
             await prepare_range(
-                services, cells.board_window.board.name, cells.board_window.window.id
+                services, cells.board_window.board_name, cells.board_window.window.id
             )
-            view = await services.ranks.member(cells.board_window, cells.member.decode(), 0)
+            member = member_of(cells.member).decode()
+            view = await services.ranks.member(cells.board_window, member, 0)
         except Unavailable as error:
             return read, None, f"{error.detail} ({error.code})"
         reads_left -= 1
@@ -432,7 +436,7 @@ def _key(caller: Token, state: State, keyed: Keyed, amounts: ScoreFormat) -> Key
     )
 
 
-def _bans(bans: list[Ban], scope: str) -> list[BanPart]:
+def _bans(bans: list[Ban], scopes: set[str]) -> list[BanPart]:
     return [
         BanPart(
             board_in(ban.scope) or None,
@@ -442,7 +446,7 @@ def _bans(bans: list[Ban], scope: str) -> list[BanPart]:
             rfc3339(ban.at_ms),
         )
         for ban in bans
-        if ban.scope in scopes_over(scope)
+        if ban.scope in scopes
     ]
 
 

@@ -7,12 +7,13 @@ from typing import Annotated
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from agent.boards.catalog import Board
+from agent.boards.catalog import Board, Catalog
 from agent.crdt.incarnation import began_ms
 from agent.entry import Data, Entry, EntryGroups, KeyText, Name, Score, Time, rfc3339
 from agent.limits import BATCH_ENTRIES_MAX
 from agent.region.consistency import AsOf
 from agent.region.importing import SHARD_IMPORT, ImportReceipt, ImportRows, import_rows
+from agent.region.subboard_entries import import_target, paired_rows
 from agent.replica.corrections import adjustable_board
 from agent.replica.imports import results_board
 from agent.service.answers import EntryProblem, Origin, entry_problems
@@ -26,7 +27,7 @@ class ImportedScore(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """A member's current score. `at` is when it was reached; an undated score counts as oldest.
 
     `best` and `latest` boards store `data` with the score. `groups` is as in an entry, but a group
-    that an entry has named takes precedence.
+    that an entry has named takes precedence. An import into a family requires each row's `board`.
     """
 
     member: Name
@@ -34,10 +35,11 @@ class ImportedScore(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     at: Time | None = None
     data: Data = None
     groups: EntryGroups | None = None
+    board: str | None = None
 
 
 class ImportedResult(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A dated result. `key` is required on boards that keep results."""
+    """A dated result. `key` is required on boards that keep results, and `board` on a family."""
 
     member: Name
     score: Score
@@ -45,6 +47,7 @@ class ImportedResult(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     key: KeyText | None = None
     data: Data = None
     groups: EntryGroups | None = None
+    board: str | None = None
 
 
 class ScoreImport(msgspec.Struct, forbid_unknown_fields=True):
@@ -136,13 +139,16 @@ async def import_scores(context: Context, request: ImportScoreBatch) -> ImportSu
     member whose entries or correction give another score gets a correction instead. A failed
     request may be partly applied; it is safe to repeat in any region.
     """
-    board = adjustable_board(context.services.queue.state, request.board)
+    state = context.services.queue.state
+    board = adjustable_board(state, import_target(state.catalog, request.board))
     window = board.resolve(request.window, context.services.board_now_ms(), or_bucket=True)
     entries = [
         Entry(row.member, score=row.score, at=row.at, data=row.data, groups=row.groups)
         for row in request.batch.entries
     ]
-    return await _import(context, request, window.id, entries, replace=request.replace)
+    boards = [row.board for row in request.batch.entries]
+    entries = paired_rows(state.catalog, request.board, board, entries, boards)
+    return await _import(context, request, board, window.id, entries, replace=request.replace)
 
 
 class ImportResultBatch(ImportRequest):
@@ -158,12 +164,16 @@ async def import_results(context: Context, request: ImportResultBatch) -> Import
     Rate limits do not apply. A failed request may be partly applied; it is safe to repeat in any
     region at any time.
     """
-    board = results_board(context.services.queue.state, request.board)
-    return await _import(context, request, None, result_entries(board, request.batch))
+    state = context.services.queue.state
+    board = results_board(state, import_target(state.catalog, request.board))
+    return await _import(
+        context, request, board, None, result_entries(state.catalog, board, request)
+    )
 
 
-def result_entries(board: Board, batch: ResultImport) -> list[Entry]:
+def result_entries(catalog: Catalog, board: Board, request: ImportResultBatch) -> list[Entry]:
     """Convert dated results to the entries that the board's rule expects."""
+    batch = request.batch
     entries = [
         Entry(row.member, score=row.score, at=row.at, key=row.key, data=row.data, groups=row.groups)
         for row in batch.entries
@@ -171,22 +181,23 @@ def result_entries(board: Board, batch: ResultImport) -> list[Entry]:
     if board.scoring.has_amounts:
         for entry in entries:
             entry.add, entry.score = entry.score, None
-    return entries
+    return paired_rows(catalog, request.board, board, entries, [row.board for row in batch.entries])
 
 
 async def _import(
     context: Context,
     request: ImportRequest,
+    board: Board,
     window: str | None,
     entries: list[Entry],
     *,
     replace: bool = False,
 ) -> ImportSummary:
-    board, dry_run = request.board, request.dry_run
+    dry_run = request.dry_run
     indexes, data_format = [*range(len(entries))], request.data_format
     leave_data(entries, data_format)
     rows = ImportRows(
-        board, window, entries, indexes, data_format, dry_run, replace, context.caller.name
+        board.name, window, entries, indexes, data_format, dry_run, replace, context.caller.name
     )
     receipt = await import_rows(context.services, SHARD_IMPORT, rows)
     return summary_of(context, request, window, receipt)
@@ -215,7 +226,9 @@ def summary_of(
         added_to=[PreviousScore(*each) for each in sorted(summary.added_to.items())],
         corrected=sorted(summary.corrected),
         position=position,
-        origin=context.services.origin(state.catalog.board(board)),
+        origin=context.services.origin(
+            state.catalog.board(import_target(state.catalog, board)), state.catalog.subboard(board)
+        ),
         ring_created_at=rfc3339(began_ms(min(state.ring.agent_of, default=state.inc))),
         secret_since=None if is_rotating else rfc3339(secrets.loaded_ms),
         **fresh._asdict(),

@@ -24,7 +24,7 @@ from agent.replica.member_merges import (
     WriteMerge,
     slidings_over,
 )
-from agent.replica.merge_plans import Plan, Planner, TierPlan, unsearched
+from agent.replica.merge_plans import Plan, Planner, TierPlan, place_in, unsearched
 from agent.scheduling.pace import Pace
 from agent.service.dispatch import Context, ReadAfter, action
 from agent.service.services import Services
@@ -178,7 +178,7 @@ def _skipped(plan: Plan) -> Iterator[SkippedScore]:
     for window, _, sliding, skip in plan.windows:
         if skip:
             names = _sliding_names(window) if sliding else []
-            yield SkippedScore(window.board.name, window.window.id, *skip, names)
+            yield SkippedScore(window.board_name, window.window.id, *skip, names)
 
 
 def _tier(plan: TierPlan) -> MergedTier:
@@ -213,12 +213,11 @@ class _Merge:
         services, pair = self._services, self._pair
 
         def locate(snapshot: SqliteSnapshot) -> Planner:
-            spaces = [space for space, _ in snapshot.locate([pair.guest])]
-            return Planner(snapshot.state, pair, spaces, is_chosen)
+            return Planner(snapshot.state, pair, snapshot.locate([pair.guest]), is_chosen)
 
         planner = await services.async_store.read(locate)
-        for start in range(0, len(planner.spaces), STEP_WINDOWS):
-            step = planner.spaces[start : start + STEP_WINDOWS]
+        for start in range(0, len(planner.places), STEP_WINDOWS):
+            step = planner.places[start : start + STEP_WINDOWS]
             of_guest = MemberQuery(pair, pair.guest, step, self._closing_ms)
             self._guest |= await _read(services, of_guest)
             self._user |= await READ.run_in(
@@ -237,12 +236,12 @@ class _Merge:
         """The windows that the plan changes, with the scores that were read for it."""
         for window, transfer, _, _ in plan.windows:
             if transfer:
-                rule, space = window.board.scoring, window.space
-                guest, user = self._guest[space].cells, self._user[space].cells
+                rule, place = window.board.scoring, place_in(window)
+                guest, user = self._guest[place].cells, self._user[place].cells
                 states = guest, user, user | transfer.credit.cells
                 standings = (rule.standing_of(cells.items()) for cells in states)
                 amount, old, new = (each and rule.format.show(each.score) for each in standings)
-                board, sliding = window.board.name, _sliding_names(window)
+                board, sliding = window.board_name, _sliding_names(window)
                 yield MovedScore(board, window.window.id, amount, old, new, sliding)
 
     async def run(self, plan: Plan) -> str:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
 import msgspec
 
-from agent.boards.definition import COUNTERS
+from agent.boards.catalog import Board
 from agent.entry import name_bytes
 from agent.errors import Malformed, NotFound, NotRanked, Unavailable
-from agent.region.consistency import parse_position
+from agent.ranks.subboard_lists import first_label, subboards_of
 from agent.region.overload import Reads
 from agent.region.range_reads import prepare_range
-from agent.region.waiting import shown_after
+from agent.region.waiting import shown_after, shown_on_all_boards
 from agent.service.boards.listing import accessible_boards, check_prefix
 from agent.service.bulk_reads import READS_MAX
 from agent.service.dispatch import RankContext, ReadAfter, action
@@ -38,7 +38,10 @@ class BoardRank(msgspec.Struct):
 
 
 class MemberRanksAnswer(msgspec.Struct):
-    """A page of boards in name order. `next` is the following page's `cursor`, or null."""
+    """A page of boards in name order. `next` is the following page's `cursor`, or null.
+
+    With families, a page may be short or empty before the last one.
+    """
 
     member: str
     boards: list[BoardRank]
@@ -67,14 +70,15 @@ class ListMemberRanks(ReadAfter):
 async def list_member_ranks(context: RankContext, request: ListMemberRanks) -> MemberRanksAnswer:
     """List a member's scores and ranks on the boards that the caller's token can access.
 
-    If the ranks of one board are unavailable, the request fails.
+    Of a family's boards, only those on which the member is ranked are listed. If the ranks of one
+    board are unavailable, the request fails.
     """
     request.check_before_waiting()
-    is_projected = request.after is None or await _wait_once(context, request.after)
+    services, after = context.services, request.after
+    is_projected = after is None or await shown_on_all_boards(services, after, context.until_s)
     if request.window is not None:
         _check_window(context, request)
-    boards = accessible_boards(context, request.prefix, request.cursor)
-    names = [board.name for board in islice(boards, request.limit)]
+    names, following = await _page_of_boards(context, request)
     read, rows = partial(_board_rank, context, request, is_projected=is_projected), []
     async with context.services.room_for(ROWS_PER_BOARD * len(names)):
         context.services.overload.check(Reads.RANKS)  # again, because a large page may have waited
@@ -83,29 +87,63 @@ async def list_member_ranks(context: RankContext, request: ListMemberRanks) -> M
     for result in results:
         if isinstance(result, BaseException):
             raise result
-        rows.append(result)
-    return MemberRanksAnswer(request.member, rows, names[-1] if any(boards) else None)
+        if result.entry is not None or services.state.catalog.subboard(result.board) is None:
+            rows.append(result)
+    return MemberRanksAnswer(request.member, rows, following)
 
 
-async def _wait_once(context: RankContext, after: str) -> bool:
-    """Wait for a write; returns whether the watermarks cover it, which holds for all boards."""
-    services = context.services
-    # The write's board may be unknown here so far, so wait on one that always exists.
-    await shown_after(services, after, COUNTERS, None, context.until_s)
-    checks = (
-        services.ranks.sets.require_write(shard, (position.inc, position.seq))
-        for shard, positions in parse_position(after, services.shards.count).items()
-        for position in positions
-    )
-    return all(await asyncio.gather(*checks))
+async def _page_of_boards(
+    context: RankContext, request: ListMemberRanks
+) -> tuple[list[str], str | None]:
+    """The next boards to read, and the cursor. Of a family, only those that rank the member."""
+    ordinary = accessible_boards(context, request.prefix, request.cursor)
+    count = request.limit + 1
+    names = {*islice((board.name for board in ordinary if not board.is_family), count)}
+    reads = (_ranking_subboards(context, request, each) for each in _families(context, request))
+    by_family = await asyncio.gather(*reads)
+    names.update(*by_family)
+    ordered = sorted(names)
+    # A full list may have fewer distinct names than the page, if one is there in two versions.
+    ends = [each[-1] for each in by_family if len(each) == count]
+    if len(ordered) > request.limit:
+        ends.append(ordered[request.limit - 1])
+    end = min(ends, default=None)
+    page = [name for name in ordered if end is None or name <= end]
+    return [*filter(context.caller.allows, page)], end
+
+
+def _families(context: RankContext, request: ListMemberRanks) -> list[Board]:
+    """The families in use that may have boards with the prefix."""
+    catalog, prefix = context.services.state.catalog, request.prefix or ""
+    if not catalog.has_families:
+        return []
+    boards = chain(catalog.families_over(prefix), catalog.with_prefix(prefix))
+    return [board for board in boards if board.is_family and board.definition is not None]
+
+
+async def _ranking_subboards(
+    context: RankContext, request: ListMemberRanks, family: Board
+) -> list[str]:
+    """The names of up to `limit` + 1 subboards that may rank the member."""
+    services, prefix = context.services, request.prefix or ""
+    first = first_label(family.name, prefix, request.cursor or "")
+    try:
+        window = services.whole_window(family, request.window)
+    except NotFound:
+        return []
+    if first is None:
+        return []
+    member, count = request.member.encode(), request.limit + 1
+    names = await subboards_of(services.ranks.sets, window, member, first, count)
+    return [name for name in names if name.startswith(prefix)]
 
 
 def _check_window(context: RankContext, request: ListMemberRanks) -> None:
     """Reject a window that no board on any page has, so that a typo is not read as no scores."""
     first_error = None
-    for board in accessible_boards(context, request.prefix):
+    for board in chain(accessible_boards(context, request.prefix), _families(context, request)):
         try:
-            context.services.window(board.name, request.window)
+            context.services.whole_window(board, request.window)
         except NotFound as error:
             first_error = first_error or error
         else:

@@ -14,6 +14,7 @@ from agent.boards.score_format import ScoreFormat, from_units
 from agent.crdt.profile import Profile
 from agent.entry import Number, Score
 from agent.limits import PAGE_DEFAULT
+from agent.pairs import member_of
 from agent.ranks.outliers import (
     MEMBERS_MIN,
     Fence,
@@ -200,7 +201,7 @@ def _entry(
     away = fence.q1 - leading if low else leading - fence.q3
     return OutlierEntry(
         rank=entry.rank,
-        member=entry.member,
+        member=member_of(entry.member.encode()).decode(),
         score=score_format.show(entry.score),
         reached_at=time_text(entry.reached_ms),
         beyond=float(f"{away / fence.spread:.6g}"),

@@ -19,7 +19,8 @@ from agent.crdt.slot import Kind
 from agent.cursors import decode_cursor, encode_cursor
 from agent.entry import name_bytes
 from agent.errors import Malformed, MemberErased
-from agent.limits import MEMBER_BYTES_MAX
+from agent.limits import STORED_MEMBER_BYTES_MAX
+from agent.pairs import member_of
 from agent.ranks.reads import Cursor
 from agent.ranks.views import View
 from agent.region.consistency import Freshness
@@ -78,7 +79,7 @@ def find_cells(
     board_window = services.retained_window(request.board, request.window)
     check(board_window.board)
     # The state is older than the snapshot, so the answer includes at least what it claims.
-    member, state = name_bytes(request.member), services.queue.state
+    member, state = board_window.stored(name_bytes(request.member)), services.queue.state
     check_open(state, member, scope=board_window.scope)
     check_open(state, *names)
     buckets = board_window.buckets
@@ -162,7 +163,7 @@ class _Fields(NamedTuple):
     window: str
     backward: bool
     composite: Annotated[int, msgspec.Meta(gt=-(2**63), le=2**63 - 1)]
-    member: Annotated[bytes, msgspec.Meta(min_length=1, max_length=MEMBER_BYTES_MAX)]
+    member: Annotated[bytes, msgspec.Meta(min_length=1, max_length=STORED_MEMBER_BYTES_MAX)]
     reached_ms: int | None = None
 
 
@@ -193,4 +194,7 @@ def parse_cursor(text: str, board_window: BoardWindow) -> Cursor:
             f"cursor: belongs to window {window[:40]!r}, generation {generation}",
             hint="restart from the first page, without a cursor",
         )
+    if member != board_window.stored(member_of(member)):
+        hint = "restart from the first page, without a cursor"
+        raise Malformed("cursor: belongs to another board, or precedes a reset", hint=hint)
     return Cursor(composite, member, backward, reached_ms)

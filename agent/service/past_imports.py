@@ -27,6 +27,7 @@ from agent.region.past_windows import (
     survey,
 )
 from agent.region.shard_client import ShardCall
+from agent.region.subboard_entries import import_target
 from agent.replica.past_imports import ImportPast, past_board, stores_sums
 from agent.service.dispatch import Context, action
 from agent.service.imports import ImportResultBatch, ImportSummary, result_entries, summary_of
@@ -181,15 +182,16 @@ async def import_past(context: Context, request: ImportPastBatch) -> PastImportS
     accepted or rejected together, and `key` is ignored. A failed request may be partly applied; it
     is safe to repeat in any region.
     """
-    services = context.services
-    board, now_ms = past_board(services.queue.state, request.board), services.board_now_ms()
+    services, state = context.services, context.services.queue.state
+    board = past_board(state, import_target(state.catalog, request.board))
+    now_ms = services.board_now_ms()
     if request.replace and not stores_sums(board):
         raise Malformed(
             "applies only to a `sum` board without kept results",
             field="replace",
             hint="retract a wrong kept result; other boards cannot correct an import",
         )
-    entries = result_entries(board, request.batch)
+    entries = result_entries(state.catalog, board, request)
     leave_data(entries, request.data_format)
     newest_ms, (ranges, refusals) = await decide_windows(services, board, entries, now_ms)
     markers = sorted(each.marker for each in ranges)

@@ -32,7 +32,7 @@ def _collect(catalog: Catalog, result: object, rows: list[Any]) -> None:
     own: list[Any] = [result] if hasattr(result, "profile") else []
     own += *getattr(result, "entries", ()), *getattr(result, "neighbors", ())
     own += getattr(getattr(result, "changes", None), "members", ())
-    if own and (board := catalog.find(getattr(result, "board", ""))) and board.has_items:
+    if own and (board := catalog.defining(getattr(result, "board", ""))) and board.has_items:
         for row in own:
             row.profile = None
     rows += own

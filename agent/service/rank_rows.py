@@ -14,6 +14,7 @@ import msgspec
 from agent.boards.catalog import BoardWindow
 from agent.crdt import body
 from agent.crdt.profile import Profile
+from agent.pairs import member_of
 from agent.ranks.details import sort_keys_suffice, unpack_details
 from agent.ranks.views import View
 from agent.region.abbreviation import rounded
@@ -44,7 +45,7 @@ async def entries_of(
                 (score, reached_ms, is_clamped), data = reading.decode(row), b""
                 if is_clamped and own is not None:
                     (score, reached_ms, data), is_clamped = own, False
-            member = row[1].decode("utf-8", "replace")
+            member = member_of(row[1]).decode("utf-8", "replace")
             entry = RankedEntry(rank, member, show(score), time_text(reached_ms))
             if data:
                 entry.data = body.unpack(data)

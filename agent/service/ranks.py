@@ -146,7 +146,7 @@ class WindowName(NamedTuple):
 async def find_window(context: RankContext, request: RankRead) -> WindowName:
     """Resolve a window's name without reading its ranks."""
     board_window = context.services.window(request.board, request.window)
-    return WindowName(board_window.board.name, board_window.window.id)
+    return WindowName(board_window.board_name, board_window.window.id)
 
 
 async def page_answer(
@@ -186,7 +186,7 @@ async def _page(
         previous=preceding,
         group=view.group or UNSET,
         compared=compared,
-        origin=services.origin(board_window.board),
+        origin=services.origin(board_window.board, board_window.subboard),
     )
 
 
@@ -344,7 +344,7 @@ def _answer(
     own = rows.pop(view.member_at)
     is_exact = view.exact and view.is_ordered and not board_window.board.scoring.estimated
     return MemberAnswer(
-        board=board_window.board.name,
+        board=board_window.board_name,
         window=board_window.window.id,
         as_of=fresh.as_of,
         max_lag_ms=fresh.max_lag_ms,
@@ -380,7 +380,7 @@ async def _previous(
     before = board_window.counted.series.before(board_window.window) if board_window.ends else None
     if before is None:
         return None
-    earlier = board_window.board.place(before)
+    earlier = board_window.other(before)
     if ranks_expired(services.state.marks, earlier, services.board_now_ms()):
         return None
     if exact:
@@ -401,7 +401,7 @@ def _not_ranked(
     total: int,
     group: str | None = None,
 ) -> NotRanked:
-    board, window = board_window.board.name, board_window.window
+    board, window = board_window.board_name, board_window.window
     error = NotRanked(
         f"member: {member[:80]!r} is not in window {window.id!r} of board {board!r}, which has"
         f" {total} member{'' if total == 1 else 's'}",
@@ -415,9 +415,10 @@ def _not_ranked(
             f"member: {member[:80]!r} {where} in window {window.id!r} of board {board!r}", total
         )
     others = [spec.name for spec in board_window.definition.windows if spec.name != window.name]
-    if services.state.bans.hides(member.encode(), board_window.board.scope):
+    name = board_window.stored(member.encode())
+    if services.state.bans.hides(name, board_window.board.scope):
         error.hint = "the member is banned; its score reappears when the ban is lifted"
-    elif services.state.bans.hides(member.encode(), board_window.scope):
+    elif services.state.bans.hides(name, board_window.scope):
         error.hint = "the member is disqualified from this window"
     elif board_window.board.scoring.unranked:
         error.hint = "if the member has entries, tallyring explain shows why it is unranked"

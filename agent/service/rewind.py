@@ -17,6 +17,7 @@ from agent.crdt.slot import Kind, is_of_key
 from agent.entry import Name, Score, name_bytes
 from agent.errors import Malformed, OutOfRange
 from agent.limits import AHEAD_MS_MAX, BODY_BYTES_MAX, REWIND_MEMBERS_MAX, SLOT_BYTES_MAX
+from agent.pairs import label_in, member_of, pair_bytes, subboard_name
 from agent.replica.corrections import adjustable_board, retained_buckets
 from agent.replica.operation import Rewound
 from agent.replica.rewind import Rewind
@@ -31,7 +32,10 @@ MemberCell: TypeAlias = tuple[bytes, int, int, bytes]
 
 
 class StoredMember(msgspec.Struct, gc=False):
-    """The cells of a member's score, each as [slot, major, minor, body]."""
+    """The cells of a member's score, each as [slot, major, minor, body].
+
+    On a family, `member` continues with a NUL and the label of one of its boards.
+    """
 
     member: str
     cells: list[MemberCell]
@@ -88,7 +92,7 @@ async def list_cells(context: Context, request: ListCells) -> CellsAnswer:
     board_window = board.place(board.resolve(request.window, now_ms, or_bucket=True))
     if board_window.is_combined:
         raise Malformed("a sliding window has no cells of its own", field="window")
-    after = name_bytes(request.cursor, "cursor") if request.cursor else b"\0"
+    after = _stored_name(board, request.cursor, "cursor") if request.cursor else b"\0"
     page = await services.async_store.read(
         lambda snapshot: snapshot.members_after(board_window.space, after, PAGE_CELLS)
     )
@@ -144,12 +148,16 @@ class RewindBatch(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RewindChange(msgspec.Struct):
-    """A score before and after a rewind; null for none. A larger change has a larger `size`."""
+    """A score before and after a rewind; null for none. A larger change has a larger `size`.
+
+    `board` is present on a family.
+    """
 
     member: str
     previous: Score | None
     score: Score | None
     size: float
+    board: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class RewindCounts(msgspec.Struct):
@@ -206,7 +214,8 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
     window, members = board.resolve(request.window, now_ms, or_bucket=True).id, {}
     for index, each in enumerate(batch.members):
         field = f"members[{index}]"
-        name, shard = name_bytes(each.member, f"{field}.member"), services.shards.of(each.member)
+        name = _stored_name(board, each.member, f"{field}.member")
+        shard = services.shards.of(each.member)
         if shard != services.shards.own:
             raise Malformed(f"belongs to shard {shard}", field=f"{field}.member")
         if name in members:
@@ -234,14 +243,19 @@ async def rewind_scores(context: Context, request: RewindScores) -> RewindAnswer
     show = board.scoring.format.show
     largest = [
         RewindChange(
-            member.decode(),
+            member_of(member).decode(),
             None if before is None else show(before.score),
             None if after is None else show(after.score),
             _size((member, before, after)),
+            subboard_name(board.name, label_in(member)) if board.is_family else msgspec.UNSET,
         )
         for member, before, after in nlargest(CHANGES_SHOWN, outcome.changes, key=_size)
     ]
     return RewindAnswer(RewindCounts(**outcome.counts), largest, services.position(receipt.state))
+
+
+def _stored_name(board: Board, name: str, field: str) -> bytes:
+    return pair_bytes(name) if board.is_family else name_bytes(name, field)
 
 
 def _cells(board: Board, cells: list[MemberCell], field: str) -> Cells:

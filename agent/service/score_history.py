@@ -17,6 +17,7 @@ from agent.boards.windows.zones import DAY_MS, HOUR_MS, zone_of
 from agent.entry import Score, check_not_seconds, name_bytes, rfc3339, time_ms
 from agent.errors import Malformed, NotFound, TooLarge
 from agent.limits import TIME_MS_MAX, TIME_MS_MIN
+from agent.pairs import pair_of
 from agent.projection.expected import read_standings
 from agent.region.overload import Reads
 from agent.region.window_lookup import ranks_expired
@@ -67,7 +68,10 @@ async def show_score_history(context: Context, request: ShowScoreHistory) -> Sco
     """Get a member's score in each hour, day, week or other period of a range."""
     services, member = context.services, name_bytes(request.member)
     state, now_ms = services.queue.state, services.board_now_ms()
-    board, fresh = state.catalog.board(request.board), services.freshness.of(state)
+    board, subboard = state.catalog.select(request.board)
+    fresh = services.freshness.of(state)
+    if subboard is not None:
+        member = pair_of(member, subboard.label)
     spec = _repeating(board, request.window)
     check_open(state, member, scope=board.scope)
 
@@ -86,7 +90,7 @@ async def show_score_history(context: Context, request: ShowScoreHistory) -> Sco
         return [period(snapshot, board.place(each)) for each in _windows(spec, request, now_ms)]
 
     periods = await services.async_store.read(read)
-    return ScoreHistory(board.name, spec.name, request.member, periods, **fresh._asdict())
+    return ScoreHistory(request.board, spec.name, request.member, periods, **fresh._asdict())
 
 
 def _repeating(board: Board, name: str | None) -> WindowSpec:

@@ -15,6 +15,7 @@ from agent.crdt import body
 from agent.entry import Score, name_bytes
 from agent.errors import Unavailable
 from agent.limits import PAGE_DEFAULT
+from agent.pairs import is_family, label_in, subboard_name
 from agent.projection.name_scan import STEP_CELLS, Scanned, scan_by_name
 from agent.projection.policy import policy_of
 from agent.region.consistency import Freshness, least_fresh
@@ -30,7 +31,7 @@ class ListedScore(msgspec.Struct):
     """A member's score.
 
     Sorting by the text `sort_key` and then by `member` gives the rank order: ascending if the
-    board's order is `low`, and otherwise descending.
+    board's order is `low`, and otherwise descending. Only a family's rows have `board`.
     """
 
     member: str
@@ -38,6 +39,7 @@ class ListedScore(msgspec.Struct):
     reached_at: str | None
     data: Any
     sort_key: str
+    board: str | UnsetType = UNSET
 
 
 class ScoreList(WindowAnswer):
@@ -69,7 +71,9 @@ class NamePage(FreshRead, kw_only=True):
     def bounds(self) -> tuple[bytes, bytes]:
         """The prefix, and the name above which the page begins."""
         prefix = name_bytes(self.prefix, "prefix") if self.prefix else b""
-        cursor = b"" if self.cursor is None else name_bytes(self.cursor, "cursor")
+        cursor = b""
+        if self.cursor is not None:  # a pair, on a family
+            cursor = b"\0".join(name_bytes(part, "cursor") for part in self.cursor.split("\0", 1))
         # UTF-8 has no byte 0xff, so no name lies between this and the prefix.
         below = prefix and prefix[:-1] + bytes([prefix[-1] - 1, 0xFF])
         return prefix, max(cursor, below)
@@ -91,16 +95,26 @@ def _merge(_context: Context, request: ListScores, parts: Sequence[ScoreList]) -
     fresh = least_fresh([Freshness(part.as_of, part.max_lag_ms) for part in parts])
     ids = [part.previous_window for part in parts]
     previous = UNSET if UNSET in ids else max((it for it in ids if it), default=None)
+    _split_pairs(request.board, scores)
     return msgspec.structs.replace(
         parts[0], scores=scores, next=following, previous_window=previous, **fresh._asdict()
     )
+
+
+def _split_pairs(board: str, scores: Sequence[ListedScore]) -> None:
+    """Replace pairs by their members. Shards return pairs, because those are what they merge by."""
+    for row in scores:
+        row.member, _, label = row.member.partition("\0")
+        if is_family(board):
+            row.board = subboard_name(board, label.encode())
 
 
 @action("read", load=Reads.RANKS, placement=Merged(_merge))
 async def list_scores(context: Context, request: ListScores) -> ScoreList:
     """List a window's scores in name order.
 
-    Unlike pages of ranks, these pages neither skip nor repeat a member while scores change.
+    Unlike pages of ranks, these pages neither skip nor repeat a member while scores change. A
+    family is listed by member and then by board. Listing one of its boards reads the whole family.
     """
     services, (prefix, after) = context.services, request.bounds()
     board_window, at_ms, is_earlier = stored_window(
@@ -115,19 +129,26 @@ async def list_scores(context: Context, request: ListScores) -> ScoreList:
             check_same_shape(snapshot, board_window)
         policy, scope, rows = policy_of(snapshot.state), board_window.scope, list[ListedScore]()
         hides = policy.erases if request.with_banned else policy.hides
+        label = None
+        if board_window.subboard is not None:  # which may be in an earlier generation
+            hides, label = policy.excludes, board_window.subboard.label
         steps, last = scan_by_name(snapshot, board_window, after, at_ms), after
         for step in islice(steps, PAGE_CELLS_MAX // STEP_CELLS):
             for row in step:
                 if not (last := row.member).startswith(prefix):
                     return rows, None
-                if row.standing is not None and not hides(last, scope):
+                is_selected = label is None or label == label_in(last)
+                if is_selected and row.standing is not None and not hides(last, scope):
                     if len(rows) == limit:
                         return rows, rows[-1].member
                     rows.append(_listed(board_window, row, is_earlier=is_earlier))
         return rows, last.decode(errors="replace") if next(steps, None) else None
 
     scores, following = await services.async_store.read(read)
-    origin, fields = services.origin(board_window.board), window_fields(board_window, fresh)
+    if services.shards.count == 1:
+        _split_pairs(request.board, scores)
+    origin = services.origin(board_window.board, board_window.subboard)
+    fields = window_fields(board_window, fresh)
     if is_earlier and request.cursor is None:
         find = partial(previous_stored, board_window=board_window)
         fields["previous_window"] = await services.async_store.read(find)

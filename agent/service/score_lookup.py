@@ -136,7 +136,7 @@ async def look_up_scores(context: RankContext, request: LookUpScores) -> LookupA
     rows = _rows(board_window, members, parts, has_actor=actor is not None)
     return LookupAnswer(
         scores=rows,
-        origin=services.origin(board_window.board),
+        origin=services.origin(board_window.board, board_window.subboard),
         **window_fields(board_window, least_fresh([part.fresh for part in parts])),
     )
 
@@ -171,14 +171,15 @@ async def _read_shard(services: Services, request: _ShardRequest) -> _ShardPart:
     policy, scope, fresh = policy_of(state), board_window.scope, services.freshness.of(state)
     # A ban hides a counter's rank, but not its value.
     hides = policy.erases if request.board == COUNTERS else policy.hides
-    hidden = {member for member in request.members if hides(member, scope)}
+    hidden = {member for member in request.members if hides(board_window.stored(member), scope)}
     shown, actor = [each for each in request.members if each not in hidden], request.actor
     spaces = board_window.spaces[::-1]
 
     def read(snapshot: SqliteSnapshot) -> _ShardPart:
         part = _ShardPart({}, set(), hidden, fresh)
         if not board_window.computed:
-            standings = zip(shown, read_standings(snapshot, board_window, shown), strict=True)
+            names = [*map(board_window.stored, shown)]
+            standings = zip(shown, read_standings(snapshot, board_window, names), strict=True)
             part.scores.update((member, own.score) for member, own in standings if own)
         if actor is not None and not state.erased.closed(actor):
             part.present.update(members_with_actor(snapshot, spaces, shown, actor))

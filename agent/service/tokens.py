@@ -22,6 +22,7 @@ import structlog
 from agent.boards.definition import COUNTERS
 from agent.errors import ConfigError, Forbidden, Unauthorized
 from agent.host.text_files import TextFileError, parse_toml, read_text
+from agent.pairs import is_family
 
 Scope = Literal["read", "submit", "write", "admin"]
 Boards = Literal["all", "counters", "any"]
@@ -46,8 +47,12 @@ class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return text if "admin" in self.scopes else ""
 
     def allows(self, board: str) -> bool:
-        """Whether the token may be used on a board."""
-        return self.boards == "*" or fnmatchcase(board, self.boards)
+        """Whether the token may be used on a board; for a family, on every possible board."""
+        if self.boards == "*":
+            return True
+        if is_family(board):
+            return self.boards.endswith("*") and fnmatchcase(board[:-1], self.boards)
+        return fnmatchcase(board, self.boards)
 
     def check_board(self, board: str) -> None:
         """Refuse (Forbidden) a board that the token is not for."""

@@ -16,6 +16,7 @@ from agent.boards.windows.ranges import is_range
 from agent.crdt.profile import Profile
 from agent.entry import Score
 from agent.errors import Malformed, NotFound, TallyringError
+from agent.pairs import member_of
 from agent.ranks.pending import pending_views
 from agent.ranks.views import View
 from agent.region.overload import Reads
@@ -106,7 +107,7 @@ async def _check_window(services: RankServices, window: str, boards: Sequence[st
 
     def check() -> None:
         state, error = services.state, None
-        for board in filter(None, map(state.catalog.find, boards)):
+        for board in filter(None, map(state.catalog.defining, boards)):
             if board.definition is None:  # the commit queue rejects unknown boards
                 continue
             if any(spec.name == window for spec in board.definition.windows):
@@ -170,7 +171,9 @@ async def _add(
         members = [*{outcome.member for outcome in outcomes}]
         views = await _stored_views(services, request, board, members, position, until_s)
     ranked = {
-        view.rows[view.member_at][1].decode(): view for view in views if view.member_at is not None
+        member_of(view.rows[view.member_at][1]).decode(): view
+        for view in views
+        if view.member_at is not None
     }
     answers: dict[str, MemberAnswer] = {}
     if request.has_rows:

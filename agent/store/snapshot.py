@@ -27,6 +27,7 @@ from agent.crdt.space import (
     BOARDS_SPACE,
     MARKS_SPACE,
     RING_SPACE,
+    holds_pairs,
     is_own,
 )
 from agent.crdt.total import Total, contribution
@@ -217,6 +218,10 @@ class SqliteSnapshot(Tables):
         names = set(members)
         changed = self._changed_members(names, prefix)
         return super().locate(names, prefix) - changed | {*filter(self._has_member, changed)}
+
+    def _family_spaces(self, prefix: bytes) -> set[bytes]:
+        changed = (space for space in self._view.spaces() if space.startswith(prefix))
+        return super()._family_spaces(prefix).union(filter(holds_pairs, changed))
 
     def locate_slots(self, members: Collection[bytes], prefix: bytes) -> set[Key]:
         """The keys of the members' cells whose slots have a prefix, in all spaces."""

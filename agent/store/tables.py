@@ -5,12 +5,13 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Collection, Container, Iterator, Mapping
 from heapq import merge
-from itertools import islice
+from itertools import islice, product
 from typing import TypeAlias
 
 from agent.crdt.cell import Key, MemberKey, Row, row_of
 from agent.crdt.fingerprint import Stored, fingerprint
-from agent.crdt.space import is_own
+from agent.crdt.space import holds_pairs, is_own
+from agent.pairs import WILDCARD
 from agent.store.lookup import RUNS_WITH, SLOTS_IN_RUNS, above, fetch_all, look_up
 from agent.store.runs import Runs, stored_sums
 
@@ -57,14 +58,28 @@ class Tables:
     def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
         """Each (space, member) that has a cell, among all spaces with a prefix, even own ones.
 
+        In a family's spaces, it returns each pair of the members instead.
         This probes the primary key per space and member. An index would slow down every write.
         """
         keys = [(prefix, above(prefix), member) for member in members]
-        return {
+        located = {
             (bytes.fromhex(space), keys[at][2])
             for at, (_, run, space) in look_up(self._db, RUNS_WITH, keys)
             if run not in self._runs.dropped
         }
+        for space, member in product(self._family_spaces(prefix), members):
+            bounds = (member + b"\0", b""), (member + b"\1", b"")
+            cells = self._cells(space, *bounds, columns=VALUE_COLUMNS)
+            located.update((space, cell[0]) for cell in cells)
+        return located
+
+    def _family_spaces(self, prefix: bytes) -> set[bytes]:
+        """The spaces with a prefix that hold pairs. SQLite first discards nearly all others."""
+        rows = self._db.execute(
+            "SELECT space FROM spaces WHERE space >= ? AND space < ? AND instr(space, ?)",
+            (prefix, above(prefix), WILDCARD.encode()),
+        )
+        return {space for (space,) in rows if holds_pairs(space)}
 
     def locate_slots(self, members: Collection[bytes], prefix: bytes) -> set[Key]:
         """The keys of the members' cells whose slots have a prefix, in all spaces.

@@ -99,9 +99,9 @@ def test_merge_that_only_its_board_records_keeps_the_guest_from_another_user():
 
     def check_target(user):
         pair = Pair(b"guest", user)
-        located = [space for space, _ in store.snapshot().locate([pair.guest])]
+        located = store.snapshot().locate([pair.guest])
         planner = Planner(store.state(), pair, located, lambda _: True)
-        queries = (MemberQuery(pair, member, planner.spaces) for member in pair)
+        queries = (MemberQuery(pair, member, planner.places) for member in pair)
         stored = [query.read(store.load, store.state(), now_ms) for query in queries]
         planner.check_target(planner.plan(*stored, now_ms, is_unlimited=True), *stored)
 

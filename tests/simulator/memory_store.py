@@ -30,10 +30,12 @@ from agent.crdt.space import (
     MARKS_SPACE,
     RING_SPACE,
     board_prefix,
+    holds_pairs,
     is_own,
 )
 from agent.crdt.total import Total, total_of
 from agent.errors import DamagedCell, StoreError
+from agent.pairs import member_of
 from agent.replica.exchange import Boot
 from agent.replica.final_marks import MarkUnchanged
 from agent.replica.log_stamps import LogStamps
@@ -379,8 +381,16 @@ class MemorySnapshot:
         return sorted(space for space, _ in self.locate([member], prefix) if not is_own(space))
 
     def locate(self, members: Collection[bytes], prefix: bytes = b"") -> set[MemberKey]:
-        """Each (space, member) that has a cell, among all spaces with a prefix, even own ones."""
-        return {key[:2] for key in self._rows if key[1] in members and key[0].startswith(prefix)}
+        """Each (space, member) that has a cell, among all spaces with a prefix, even own ones.
+
+        In a family's spaces, it returns each pair of the members instead.
+        """
+        return {
+            (space, stored)
+            for space, stored, _ in self._rows
+            if stored in members or (holds_pairs(space) and member_of(stored) in members)
+            if space.startswith(prefix)
+        }
 
     def marked(self, kinds: Iterable[Kind], prefix: bytes = b"", first: bytes = b"") -> list[bytes]:
         """The spaces with a prefix and marks of some kinds, in order, from `first` on."""

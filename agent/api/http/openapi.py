@@ -24,7 +24,7 @@ PROBLEM = "application/problem+json"
 _PATH_PART = re.compile(r"\{(\w+)\}")
 _PATH_PARTS = {  # description and maximum length
     "shard": ("Shard number.", 2),
-    "board": ("Board name.", 64),
+    "board": ("Name of a board, or of a family such as track.*.", 64),
     "grouping": ("Name of one of the board's groupings.", 32),
     "member": ("Member name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),
     "actor": ("Actor name, as percent-encoded UTF-8 (%2F for a slash).", MEMBER_BYTES_MAX),

@@ -26,7 +26,7 @@ from agent.crdt.adjustment import OVERLAY_SLOT, Adjustment, adjustment_in
 from agent.crdt.cell import Key, Row, Value, join
 from agent.crdt.slot import Kind, slot_of_one
 from agent.crdt.transfer import PAST_ROW_SLOT, flags_of
-from agent.entry import Entry, given_time, key_bytes, name_bytes
+from agent.entry import Entry, given_time, key_bytes
 from agent.errors import Malformed
 from agent.limits import DATA_BYTES_MAX, TIME_MS_MIN
 
@@ -63,7 +63,7 @@ class Register(ScoringRule):
 
     def count_entry(self, counting: Counting, place: int, entry: Entry) -> dict[str, int]:
         """Join the entry's score to the register of its member."""
-        effect, member = counting.effect, name_bytes(entry.member)
+        effect, member = counting.effect, counting.board.member_bytes(entry.member)
         counting.check_member(member)
         score = score_in(entry, self)
         if entry.key is not None:

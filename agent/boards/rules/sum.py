@@ -47,7 +47,6 @@ from agent.entry import (
     integer,
     key_bytes,
     load_time_ms,
-    name_bytes,
     rfc3339,
 )
 from agent.errors import Conflict, Gone, Malformed, OutOfRange, Refused
@@ -416,7 +415,7 @@ class SumCounting:
 
     def _member(self, name: str) -> bytes:
         """Validate and encode a member's name, and remember it for the other entries."""
-        member = name_bytes(name)
+        member = self._counting.board.member_bytes(name)
         self._counting.check_member(member)
         self._members[name] = member
         return member

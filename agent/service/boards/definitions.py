@@ -10,12 +10,15 @@ from agent.boards import definition as definitions
 from agent.boards.catalog import Board, Catalog
 from agent.boards.definition import Definition
 from agent.boards.definition_changes import check_expected, tag_of
+from agent.boards.families import family_definition
 from agent.boards.score_encoding import check_budget
-from agent.crdt.space import BOARD_NAME
+from agent.crdt.space import DEFINED_NAME
 from agent.errors import Conflict, Malformed
+from agent.pairs import is_family
 from agent.region.shard_client import ShardCall
 from agent.replica.board_changes import Create, Define, Reset, Retire, keys_are_closed
-from agent.service.boards.descriptions import BoardAnswer, describe, full
+from agent.replica.features import FAMILIES
+from agent.service.boards.descriptions import BoardAnswer, describe, describe_named, full
 from agent.service.boards.field_changes import field_changes, removed_fields
 from agent.service.boards.losses.assessment import Assessment, assess
 from agent.service.boards.losses.guard import check_as_previewed, check_lossless, losses_tag
@@ -23,8 +26,10 @@ from agent.service.boards.losses.statement import Losses
 from agent.service.boards.patch import DefinitionPatch, patched
 from agent.service.boards.previews import preview
 from agent.service.boards.score_limits import check_scores_fit
+from agent.service.boards.subboards import check_unused, subboard_losses
 from agent.service.boards.warnings import change_warnings
 from agent.service.dispatch import Context, Request, action
+from agent.service.features import require_in_all_shards
 from agent.service.finals.seasons import check_seasons_are_new
 from agent.service.services import Services
 
@@ -162,7 +167,10 @@ class ResetBoard(BoardChange):
 
 @action("admin", writes=True, placement="policy")
 async def reset_board(context: Context, request: ResetBoard) -> BoardAnswer:
-    """Reset a board by starting a new generation, optionally with a new definition."""
+    """Reset a board by starting a new generation, optionally with a new definition.
+
+    A single board of a family keeps the family's definition. If it was retired, this reopens it.
+    """
     name, definition = request.board, request.definition
     if definition is not None:
         definition = _checked(context.services, name, definition)
@@ -227,11 +235,19 @@ async def _apply(
     """
     is_preview = request.preview
     current = services.queue.state.catalog.find(change.board)
+    subboard = services.queue.state.catalog.subboard(change.board)
     proposed, changed = preview(services, change)
+    if changed and isinstance(change, Define) and is_family(change.board):
+        await require_in_all_shards(services, FAMILIES)
+    if isinstance(change, Define) and subboard is not None:
+        await check_unused(services, subboard)
     if changed and isinstance(change, Define) and current and current.definition:
         await check_scores_fit(services, current, proposed.board(change.board))
         await check_seasons_are_new(services, current, proposed.board(change.board))
-    assessment = await assess(services, change, is_preview=is_preview)
+    if subboard is None or isinstance(change, Define):
+        assessment = await assess(services, change, is_preview=is_preview)
+    else:
+        assessment = Assessment(await subboard_losses(services, subboard))
     if is_lossless and current is not None:
         check_lossless(current, proposed.board(change.board), assessment.losses)
     before = services.queue.state.catalog
@@ -258,8 +274,9 @@ async def _apply(
 
 def _board_answer(services: Services, outcome: _Outcome) -> BoardAnswer:
     """Describe the board that results from a change."""
-    answer = describe(outcome.after.board(outcome.board), services.board_now_ms())
-    replaced = outcome.before.find(outcome.board)
+    answer = describe_named(outcome.after, outcome.board, services.board_now_ms())
+    is_subboard = outcome.after.subboard(outcome.board) is not None
+    replaced = (outcome.after.defining if is_subboard else outcome.before.find)(outcome.board)
     old = None if replaced is None or replaced.definition is None else full(replaced.definition)
     answer.changed = outcome.changed
     answer.created = outcome.changed and old is None
@@ -276,17 +293,21 @@ def _board_answer(services: Services, outcome: _Outcome) -> BoardAnswer:
 
 
 def _checked_name(name: str) -> str:
-    if not BOARD_NAME.fullmatch(name):
+    if not DEFINED_NAME.fullmatch(name):
         raise Malformed(
             f"board: {name[:80]!r} is not a valid board name",
-            hint="use 1 to 64 characters from a-z, 0-9, '.', '_' and '-'; start with a-z or 0-9",
+            hint="use 1 to 64 characters from a-z, 0-9, '.', '_' and '-'; start with a-z or 0-9."
+            " A family's name ends in '*', as in track.*",
         )
     return name
 
 
 def _checked(services: Services, name: str, requested: Definition) -> Definition:
     """The normal form of a definition that a caller has sent for a board."""
-    check_budget(definitions.check(requested))  # its other faults are reported first
+    checked = definitions.check(requested)  # its other faults are reported first
+    if is_family(name):
+        requested = family_definition(requested)
+    check_budget(checked)
     board = services.queue.state.catalog.find(name)
     current = None if board is None else board.definition
     return definitions.check(definitions.with_members(requested, current))

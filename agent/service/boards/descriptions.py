@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from agent.boards.bands import Band, band_warnings
-from agent.boards.catalog import Board
+from agent.boards.catalog import Board, Catalog
 from agent.boards.definition import (
     Definition,
     Members,
@@ -151,6 +151,7 @@ class BoardAnswer(msgspec.Struct):
     change moves to an earlier time; each also has a warning.
 
     `retired` is present if a retired board was requested. It is described as it was at that time.
+    `family` is present for a board of a family. Only its `generation` is its own.
     """
 
     board: str
@@ -172,6 +173,7 @@ class BoardAnswer(msgspec.Struct):
     shortened: list[str] | UnsetType = UNSET
     retired: bool | UnsetType = UNSET
     losses: Losses | UnsetType = UNSET
+    family: str | UnsetType = UNSET
 
 
 def describe(board: Board, now_ms: int) -> BoardAnswer:
@@ -189,6 +191,16 @@ def describe(board: Board, now_ms: int) -> BoardAnswer:
         retired=board.retired or UNSET,
         warnings=[*_warnings(board.definition), *_outlasting_keep(board)] or UNSET,
     )
+
+
+def describe_named(catalog: Catalog, name: str, now_ms: int) -> BoardAnswer:
+    """Describe a board or family in use, or a subboard in any state. Raises as `Catalog.board`."""
+    if (subboard := catalog.subboard(name)) is None:
+        return describe(catalog.board(name), now_ms)
+    answer = describe(catalog.board(subboard.family), now_ms)
+    answer.board, answer.family, answer.generation = name, subboard.family, subboard.generation
+    answer.retired = subboard.retired or UNSET
+    return answer
 
 
 def _warnings(definition: Definition) -> list[str]:

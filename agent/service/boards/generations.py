@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from agent.boards import definition as definitions
 from agent.boards.catalog import Board, BoardWindow, with_definition
+from agent.boards.families import Subboard
 from agent.boards.windows.spec import name_of_id
 from agent.crdt import hybrid_clock
 from agent.crdt.slot import Kind, slot_of_name
@@ -87,10 +88,15 @@ def stored_window(
     services: Services, name: str, text: str | None, generation: int | None
 ) -> StoredWindow:
     """Find a window of a board in use; with a `generation`, of any that is not deleted."""
+    catalog = services.queue.state.catalog
+    if subboard := catalog.subboard(name):
+        return _of_subboard(services, subboard, text, generation)
     board = board_of(services, name)
     if generation is None or (generation == board.generation and not board.retired):
         # An export takes groups and profiles from the ranks, so it ends when they expire.
-        return StoredWindow(services.window(name, text), services.board_now_ms())
+        return StoredWindow(
+            services.whole_window(catalog.board(name), text), services.board_now_ms()
+        )
     board, at_ms = last_state(services, name)
     if board.has_deleted(generation_of(board, generation)):
         raise NotFound(
@@ -114,6 +120,20 @@ def stored_window(
             hint="its final standings may still exist",
         )
     return StoredWindow(board_window, at_ms, is_earlier)
+
+
+def _of_subboard(
+    services: Services, subboard: Subboard, text: str | None, generation: int | None
+) -> StoredWindow:
+    """A window of a subboard's own `generation`, within the current one of its family."""
+    if generation is None:
+        return StoredWindow(services.window(subboard.name, text), services.board_now_ms())
+    if generation > subboard.generation:
+        detail = f"generation: board {subboard.name!r} is in generation {subboard.generation}"
+        raise NotFound("unknown_generation", detail)
+    window = services.whole_window(services.state.catalog.board(subboard.family), text)
+    window = window._replace(subboard=subboard.in_generation(generation))
+    return StoredWindow(window, services.board_now_ms())
 
 
 def _check_named_by_id(board_window: BoardWindow, text: str | None) -> None:

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 import msgspec
 
 from agent.boards.catalog import Board
-from agent.boards.definition_changes import tag_of
+from agent.boards.definition_changes import subboard_tag, tag_of
 from agent.crdt.space import BOARD_NAME
 from agent.errors import Malformed
 from agent.limits import PAGE_DEFAULT
-from agent.service.boards.descriptions import BoardAnswer, describe
+from agent.service.boards.descriptions import BoardAnswer, describe, describe_named
 from agent.service.boards.generations import last_state
 from agent.service.boards.overruled import overruled_definitions
 from agent.service.dispatch import Context, RankContext, Request, action
@@ -78,11 +78,17 @@ class ShowBoard(Request):
 @action("read")
 async def show_board(context: Context, request: ShowBoard) -> TaggedBoard:
     """Get a board's definition and current windows."""
-    services = context.services
+    services, catalog = context.services, context.services.state.catalog
+    if subboard := catalog.subboard(request.board):
+        if not request.retired:
+            catalog.select(request.board)  # rejects a retired one
+        answer = describe_named(catalog, request.board, services.board_now_ms())
+        answer.overruled = []
+        return TaggedBoard(answer, subboard_tag(catalog.board(subboard.family), subboard))
     if request.retired:
         board, at_ms = last_state(services, request.board)
     else:
-        board, at_ms = services.queue.state.catalog.board(request.board), services.board_now_ms()
+        board, at_ms = catalog.board(request.board), services.board_now_ms()
     answer = describe(board, at_ms)
     answer.overruled = [] if board.retired else await overruled_definitions(services, board)
     return TaggedBoard(answer, tag_of(board))

@@ -120,6 +120,9 @@ async def use_boards(call):
     assert (await call.run(RESTRICTED, "list_boards")).boards == []
     with pytest.raises(NotFound, match="no overruled definition"):
         await call("list_overruled", **CUP, agent="us")
+    await call("define_board", board="cup.*", definition={"rule": "sum"})
+    await eventually(lambda: call.succeeds("show_page", board="cup.1"))
+    assert (await call("list_family_boards", board="cup.*")).boards == []
 
 
 async def use_scores(call):

@@ -90,7 +90,7 @@ async def test_after_waits_again_only_for_a_board_that_is_rebuilding(api, monkey
     written = await ok(api, "/v1/boards/l.2b/entries", "POST", {"member": "ann", "add": 5})
     page = await ok(api, f"{RANKS}&after={written['position']}")
     assert page["boards"][3]["entry"]["score"] == 6
-    assert [each.args[2] for each in wait.call_args_list] == ["counters", "l.2b"]
+    assert [each.args[2] for each in wait.call_args_list] == ["l.2b"]
 
 
 async def test_unavailable_board_fails_the_page(api, monkeypatch):

@@ -32,10 +32,11 @@ BOARDS = {
     "cup": {"rule": "sum", "windows": WINDOWS, "public": True},
     "runs": {"rule": "best", "results": "keep", "windows": WINDOWS[1:], "groups": [LEAGUE]},
     "likes": {"rule": "distinct", "members": "players"},
+    "track.*": {"rule": "sum", "windows": WINDOWS},
 }
 MEMBERS = ("ann", "eve")  # ann is corrected, and eve is banned
 PATH_VALUES = {
-    "board": (*BOARDS, "counters"),
+    "board": (*BOARDS, "counters", "track.1"),
     "member": MEMBERS,
     "window": (CLOSED_DAY,),
     "grouping": ("league",),
@@ -63,6 +64,7 @@ async def seed(api):
     for member in MEMBERS:
         keyed = {"member": member, "at": NOON_MS}
         await send("POST", "boards/cup/entries", **keyed, add=1)
+        await send("POST", "boards/track.1/entries", **keyed, add=1, key="secret-entry-key")
         for key in ("secret-result-key", "secret-retracted-key"):
             await send("POST", "boards/runs/entries", **keyed, score=1, key=key)
         await send("DELETE", f"boards/runs/results/{member}/secret-retracted-key")

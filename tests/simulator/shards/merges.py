@@ -34,10 +34,10 @@ def has_merges(seed: int) -> bool:
 
 def planned(pair: Pair, board: str, guest: MemoryStore, user: MemoryStore, now_ms: int) -> Plan:
     """The product's plan for one board, from the stores of the two members' shards."""
-    located = [space for space, _ in guest.snapshot().locate([pair.guest])]
+    located = guest.snapshot().locate([pair.guest])
     planner = Planner(guest.state(), pair, located, board.__eq__)
     of_guest, of_user = (
-        MemberQuery(pair, member, planner.spaces).read(store.load, store.state(), now_ms)
+        MemberQuery(pair, member, planner.places).read(store.load, store.state(), now_ms)
         for member, store in zip(pair, (guest, user), strict=True)
     )
     return planner.plan(of_guest, of_user, now_ms, is_unlimited=False)
