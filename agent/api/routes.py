@@ -425,7 +425,7 @@ _BOARDS = (
         adapter=conditional,
         query=(PREVIEW, IF_LOSSES),
         headers=IF_MATCH,
-        codes=("unknown_board", "board_conflict", *CLOSED_CODES),
+        codes=("unknown_board", "board_conflict", "too_large", *CLOSED_CODES),
     ),
     Route(
         "DELETE",

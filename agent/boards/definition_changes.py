@@ -171,7 +171,9 @@ def reset(
         Conflict: (`board_conflict`) a definition for a built-in board.
     """
     if new is None and (subboard := catalog.subboard(name)):
-        return _subboard_version(catalog, subboard.in_generation(subboard.generation + 1), hlc)
+        return _subboard_version(
+            catalog, subboard, subboard.in_generation(subboard.generation + 1).version, hlc
+        )
     board = catalog.board(name)
     number = board.generation + 1
     if opens_keys:
@@ -198,7 +200,7 @@ def retire(catalog: Catalog, agent: str, name: str, hlc: int) -> Writes:
     """
     if subboard := catalog.subboard(name):
         catalog.select(name)  # rejects one that is already retired
-        return _subboard_version(catalog, subboard._replace(version=subboard.version + 1), hlc)
+        return _subboard_version(catalog, subboard, subboard.version + 1, hlc)
     board = catalog.board(name)
     if name == COUNTERS:
         raise _built_in()
@@ -237,15 +239,15 @@ def delete(board: Board, agent: str, first: int, last: int, hlc: int) -> Writes:
     return [(key, new) for key, new in writes if new > board.cells.get(key[2], (-1, 0, b""))]
 
 
-def _subboard_version(catalog: Catalog, subboard: Subboard, hlc: int) -> Writes:
+def _subboard_version(catalog: Catalog, subboard: Subboard, version: int, hlc: int) -> Writes:
     catalog.board(subboard.family)  # rejects a retired family
-    if catalog.version_count >= SUBBOARD_VERSIONS_MAX:
+    if not subboard.version and catalog.version_count >= SUBBOARD_VERSIONS_MAX:
         raise TooLarge(
             f"board: {SUBBOARD_VERSIONS_MAX} boards of families were reset or retired, which is the"
             " limit",
             hint="use a new name for the board instead, such as one with a version",
         )
-    return [(subboard.version_key, (subboard.version, hlc, b""))]
+    return [(subboard.version_key, (version, hlc, b""))]
 
 
 def _generation(name: str, number: int, hlc: int) -> tuple[Key, Value]:

@@ -32,7 +32,7 @@ from tests.property.product.steps_moderation import Ban, Erase
 from tests.property.product.steps_scoring import Enter, Merge, SetProfile
 from tests.property.product.windows import ALL, DAY, SLIDING
 
-SEEDS = range(20)
+SEEDS = [*range(24), 26]  # from 20 on, they have families
 # The routes that change nothing, or only on behalf of another agent, although they are not GET.
 OTHER_ROUTES = {
     *("read_ranks", "rank_among", "look_up_scores", "make_live_url", "find_erased"),

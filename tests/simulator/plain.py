@@ -457,6 +457,7 @@ class Gone:
             return self.collected(member)
         if space[1:2] == b"~":
             return space.startswith((BANS, PROFILES)) and self.erased(member)
+        member = member.partition(b"\0")[0]  # in a family, the board follows
         if self.collected(space) or (self.erased(member) and not space.startswith(COUNTERS)):
             return True
         return slot[:1] == b"C" and self.erased(slot[1:])

@@ -17,6 +17,7 @@ from tests.simulator.rules import WithoutRules, patched
 from tests.simulator.script import Settings, script_of, settings_of
 from tests.simulator.shard_events import has_deletions, has_past_imports
 from tests.simulator.shards.deletions import DeletionWorld
+from tests.simulator.shards.families import FamilyWorld, has_family
 from tests.simulator.shards.items import ItemWorld, has_items
 from tests.simulator.shards.leagues import LeagueWorld
 from tests.simulator.shards.merges import has_merges
@@ -120,6 +121,7 @@ def play(
         if settings.sqlite:
             make_disk = stack.enter_context(sqlite_disks())
         sharded = LeagueWorld if has_groups(settings.seed) else ShardedWorld
+        sharded = FamilyWorld if has_family(settings.seed) else sharded
         sharded = ItemWorld if has_items(settings.seed) else sharded
         sharded = SignInWorld if has_merges(settings.seed) else sharded
         sharded = PastWorld if has_past_imports(settings.seed) else sharded

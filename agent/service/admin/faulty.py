@@ -10,6 +10,7 @@ from agent.boards.possible import Aside
 from agent.crdt.slot import Kind
 from agent.crdt.space import board_prefix, decode_space
 from agent.entry import Name, Score, name_bytes
+from agent.pairs import pair_of
 from agent.replica.discounts import Discount
 from agent.replica.moderation import Dismiss
 from agent.replica.operation import Discounted
@@ -132,15 +133,18 @@ class DiscountContribution(Request):
 async def discount(context: Context, request: DiscountContribution) -> DiscountAnswer:
     """Subtract an agent's contribution from a member's score in every region."""
     services, selection = context.services, request.selection
-    state, name = services.queue.state, name_bytes(selection.member)
-    prefix = board_prefix(state.catalog.board(selection.board).name)
+    name = name_bytes(selection.member)
+    board, subboard = services.queue.state.catalog.select(selection.board)
+    if subboard is not None:
+        name = pair_of(name, subboard.label)
+    prefix = board_prefix(board.name)
     spaces = await services.async_store.read(lambda snapshot: tuple(snapshot.spaces_of(prefix)))
     receipt = await services.queue.submit(
-        Discount(selection.board, name, selection.agent, spaces, selection.dry_run)
+        Discount(board.name, name, selection.agent, spaces, selection.dry_run)
     )
     result = receipt.answer
     assert isinstance(result, Discounted)
-    rule = state.catalog.board(selection.board).scoring
+    rule = board.scoring
     show = rule.settings.entry_format.show
     amounts = {window: show(rule.amount(amount)) for window, amount in result.amounts.items()}
     return DiscountAnswer(amounts, selection.dry_run, sorted(result.corrected) or msgspec.UNSET)

@@ -8,13 +8,22 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 import pytest_asyncio
+from redis.asyncio import Redis
 
 from agent.entry import rfc3339
+from agent.ranks.keys import Keys
 from bench.local_reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.chaos.ranks import RankServer
-from tests.integration.fixtures.local_ring_rig import SETTINGS, answered, ask, assert_no_traceback
+from tests.integration.fixtures.local_ring_rig import (
+    SETTINGS,
+    answered,
+    ask,
+    assert_no_traceback,
+    members,
+)
 from tests.integration.shards.test_split import audited
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -62,7 +71,9 @@ async def region(request, tmp_path_factory):
         await call("POST", "/v1/clock", {"now": rfc3339(NOW_MS)})
         profiles = [{"member": member, "name": member.upper()[:20]} for member in MEMBERS[::2]]
         assert (await call("POST", "/v1/profiles", {"profiles": profiles}))[0] == 200
-        yield SimpleNamespace(call=call, redis=redis, audit=lambda: audited(session, url))
+        yield SimpleNamespace(
+            call=call, redis=redis, shards=shards, audit=lambda: audited(session, url)
+        )
         assert_no_traceback(ring["eu"].log)
 
 
@@ -181,3 +192,23 @@ async def test_boards_of_a_family_respond_like_ordinary_boards(region, kind):
 async def test_audit_finds_no_difference(region):
     audit = await region.audit()
     assert (audit["found"], audit["error"]) == (0, ""), audit
+
+
+async def test_audit_repairs_a_missing_and_a_stray_element(region):
+    ann, bob, eve = members(0, 3, region.shards)
+    await region.call("PUT", "/v1/boards/damaged.*", {"rule": "best"})
+    entries = [{"member": ann, "score": 1}, {"member": bob, "score": 2}]
+    _, written = await region.call("POST", "/v1/boards/damaged.a/entries", {"entries": entries})
+
+    async def ranked():
+        path = f"/v1/boards/damaged.a/entries?after={written['position']}"
+        return [row["member"] for row in (await region.call("GET", path))[1]["entries"]]
+
+    assert await ranked() == [bob, ann]
+    async with Redis.from_url(region.redis.url) as redis:
+        key = Keys().board("damaged.*", "all")
+        *_, best = await redis.zrange(key, 0, -1)
+        await redis.zrem(key, best)
+        await redis.zadd(key, {best.removesuffix(bob.encode()) + eve.encode(): 0})
+    await region.call("POST", "/v1/audit", {"repair": True, "boards": ["damaged.*"]})
+    await eventually(ranked, equals=[bob, ann])

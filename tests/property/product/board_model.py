@@ -99,6 +99,18 @@ class Board:
         self.yesterday = None  # the ranks at the start of today
         self.users = {}  # by guest, where a merge has moved a score of this board
         self.is_deleted = False
+        self.own_resets = 0  # in a family; its other generations began with resets of the family
+
+    @property
+    def siblings(self):
+        """The boards with the same definition, including this one."""
+        name = self.definition.defined_name
+        return [each for each in self.model.boards.values() if each.definition.defined_name == name]
+
+    @property
+    def defined_generation(self):
+        """The generation of the board, or of its family."""
+        return self.generation - self.own_resets
 
     def windows_at(self, time):
         """The fixed windows that contain a time."""
@@ -196,7 +208,10 @@ class Board:
 
     def is_hidden(self, member, table=None):
         model = self.model
-        if (member, self.name) in model.bans or (table and member in table.disqualified):
+        scopes = self.name, self.definition.defined_name
+        if any((member, each) in model.bans for each in scopes) or (
+            table and member in table.disqualified
+        ):
             return True
         is_banned = (member, None) in model.bans and not self.definition.has_items
         return self.is_erased(member) or (is_banned and member not in model.erased)

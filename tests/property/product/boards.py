@@ -27,6 +27,7 @@ class Definition:
     """A board's options.
 
     groupings: `clan` is named by entries, `skill` has divisions, and `league` has tiers.
+    family: the name of the family that defines the board, such as `track.*`.
     score_format: `decimals` or `columns`. The model computes with plain integers either way.
     """
 
@@ -43,6 +44,12 @@ class Definition:
     certifies_days: bool = True
     deletes_finals: bool = False
     keeps_yesterday: bool = False
+    family: str = ""
+
+    @property
+    def defined_name(self):
+        """The name for requests that change a definition, or that apply to a whole family."""
+        return self.family or self.name
 
     @property
     def is_counters(self):
@@ -73,6 +80,8 @@ class Definition:
 
     @property
     def has_ranges(self):
+        if self.family:
+            return False
         adds_columns = self.rule == "sum" and self.score_format == "columns"
         return (
             bool({"day", SLIDING} & {*self.windows}) and self.rule != "trend" and not adds_columns
@@ -86,7 +95,7 @@ class Definition:
         return "all" if "all" in self.windows else "week"
 
     def certifies(self, window):
-        if self.rule == "trend" or window.name == "all":
+        if self.rule == "trend" or window.name == "all" or self.family:
             return False
         return window.name != "day" or self.certifies_days
 
@@ -109,8 +118,9 @@ class Definition:
             "order": self.order,
             "ties": self.ties,
             "windows": [self._window(name, season_end) for name in self.windows],
-            "bands": BANDS,
         }
+        if not self.family:
+            document["bands"] = BANDS
         if self.groupings:
             document["groups"] = [self.grouping(name) for name in self.groupings]
         if self.score_format == "decimals":
@@ -155,15 +165,37 @@ class Definition:
 COUNTERS = Definition("counters", "sum")
 
 
-def draw_boards(random, *, has_only_days):
+def draw_boards(random, *, has_only_days, has_families):
     """A board of each common rule, a second `sum`, an estimate and the counters.
 
     has_only_days: no window outlasts the run, so that only permanent records remember a member.
+    has_families: two families of two boards each replace all but the first two boards.
     """
     rules = ["sum", "sum", "best", "latest", "mean", "distinct"]
     rules.append(random.choice(["unique", "unique", "trend"]))
     boards = [_draw(random, f"{rule}-{number}", rule) for number, rule in enumerate(rules)]
+    if has_families:
+        other_rule = random.choice(["best", "latest"])
+        boards[2:] = *_family(random, "points", "sum"), *_family(random, "laps", other_rule)
     return [*(map(_with_only_days, boards) if has_only_days else boards), COUNTERS]
+
+
+def _family(random, prefix, rule):
+    """Two boards, of which one's name begins with the other's."""
+    drawn = _draw(random, prefix, rule)
+    windows = ["all", *(name for name in drawn.windows if name not in ("all", SLIDING))]
+    definition = Definition(
+        prefix,
+        rule,
+        tuple(windows),
+        score_format=drawn.score_format,
+        order=drawn.order,
+        ties=drawn.ties,
+        has_items=drawn.has_items,
+        certifies_days=False,
+        family=f"{prefix}.*",
+    )
+    return [replace(definition, name=f"{prefix}.{suffix}") for suffix in ("a", "a-2")]
 
 
 def _with_only_days(definition):

@@ -100,6 +100,8 @@ class View:
             yield self.check_yesterday
         if "league" in self.definition.groupings:
             yield self.check_tiers
+        if self.definition.family and self.board is self.board.siblings[0]:
+            yield self.check_family
 
     def _changed_since_release(self):
         """Whether the sliding window has what those of the last release ignore."""
@@ -110,7 +112,7 @@ class View:
         return any(each.disqualified for each in tables) or any(s.was_adjusted for s in scores)
 
     def final_checks(self):
-        for window in self._windows():
+        for window in () if self.definition.family else self._windows():
             if not window.is_open(self.model.now):
                 yield partial(self.check_final, window)
 
@@ -135,6 +137,24 @@ class View:
             return
         page = await self._read_ok(subject, "show_page", window=window.id, profiles=True)
         self._expect_page(subject, page, self.board.rows(window))
+
+    async def check_family(self):
+        """The list of a family's boards, and each member's ranks on them."""
+        family, window = self.definition.family, self.board.windows_at(self.model.now)[0]
+        rows = {each.name: each.rows(window) for each in self.board.siblings}
+        subject, query = self._subject(family), {"window": window.id}
+        page = await self.ring.read("list_family_boards", self.region, board=family, **query)
+        totals = {name: len(its_rows) for name, its_rows in rows.items() if its_rows}
+        expect(subject, {row["board"]: row["total"] for row in page["boards"]}, totals)
+        for member in sorted({member for board, member in self.model.met if board in rows}):
+            page = await self.ring.read(
+                "list_member_ranks", self.region, member=member, prefix=family[:-1], **query
+            )
+            expect(
+                f"{subject}: {member}",
+                [(row["board"], row["entry"]["rank"]) for row in page["boards"]],
+                [(name, row.rank) for name in rows for row in rows[name] if row.member == member],
+            )
 
     async def check_sliding_window(self):
         subject = self._subject(SLIDING)

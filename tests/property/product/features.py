@@ -11,7 +11,7 @@ GROUPINGS = ("groups", "divisions", "leagues")
 PRIZES = ("final standings", "revisions", "review", "payouts")
 FEATURES = (
     *RULES,
-    *("counters", "score formats", "kept results", "keys", "items"),
+    *("counters", "score formats", "kept results", "keys", "items", "families"),
     *("sliding windows", "seasons", *GROUPINGS, "rank change", "profiles"),
     *("corrections", "discounts", "imported totals", "past imports", "undone imports"),
     *("rewinds", "resets"),
@@ -59,6 +59,15 @@ IMPOSSIBLE = (
         "A discount subtracts from an agent's counters, which only `sum` and `mean` have.",
     ),
     (["estimates"], ["rank change"], "Estimated rules cannot have `keep_yesterday`."),
+    (
+        ["families"],
+        [
+            *("mean", "likes", "estimates", "counters", "kept results", "sliding windows"),
+            *(*GROUPINGS, "rank change", *PRIZES),
+        ],
+        "A family's definition is rejected with these, and it has no final standings.",
+    ),
+    (["families"], ["mixed versions"], "A family can be defined only after every agent's upgrade."),
 )
 
 
@@ -71,6 +80,7 @@ def features_of(definition):
         "score formats": definition.score_format,
         "kept results": definition.keeps_results,
         "items": definition.has_items,
+        "families": definition.family,
         "sliding windows": SLIDING in definition.windows,
         "seasons": SEASON in definition.windows,
         "readers": True,  # every comparison reads one region through a reader

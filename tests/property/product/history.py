@@ -43,8 +43,9 @@ class History(NamedTuple):
 def draw_history(seed):
     """Return the history, and the model at its end."""
     random = Random(seed)
-    boards = draw_boards(random, has_only_days=seed % 5 == 4)
-    history = History(boards, random.choice([1, 1, 2]), seed % 4 == 3, [])
+    has_families = seed % 30 >= 20
+    boards = draw_boards(random, has_only_days=seed % 5 == 4, has_families=has_families)
+    history = History(boards, random.choice([1, 1, 2]), seed % 4 == 3 and not has_families, [])
     model = history.new_model()
     pick = Picker(random, model)
     for day in range(DAYS):

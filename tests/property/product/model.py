@@ -51,8 +51,8 @@ class Partition:
 class Model:
     """The ring as the home region sees it. Steps go to that region, unless they name another.
 
-    bans: pairs of a member and a board, or None for all boards.
-    keys: by board, member and key, when an entry was first accepted.
+    bans: pairs of a member and a board or family, or None for all boards.
+    keys: by board, its own resets in a family, member and key, when an entry was first accepted.
     archive: by board and member, the key and actor of each acknowledged entry.
     merged_into: by guest, its user.
     profiles: by member, its display name, or None if that was deleted.

@@ -59,7 +59,8 @@ async def run(history, folder, patience_s=PATIENCE_S):
                 done.append((now, step))
                 await _advance(ring, model, now)
                 await _take(ring, model, step)
-                uncompared.append(getattr(step, "board", None))
+                board = model.boards.get(getattr(step, "board", None))
+                uncompared.append(None if board is None or board.definition.family else board.name)
                 if step.compares or len(uncompared) >= STEPS_PER_COMPARISON:
                     await _compare(ring, uncompared)
             await ring.compare()
@@ -75,9 +76,8 @@ async def run(history, folder, patience_s=PATIENCE_S):
 async def _define_boards(ring, model):
     for board in model.boards.values():
         if not board.definition.is_counters:
-            await ring.write(
-                "create_board", model.home, board.definition.document(), board=board.name
-            )
+            name = board.definition.defined_name
+            await ring.write("create_board", model.home, board.definition.document(), board=name)
     await ring.compare()
 
 

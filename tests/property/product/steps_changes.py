@@ -331,13 +331,18 @@ class Rewind(Step):
 
     def apply(self, model):
         require(model.is_whole and self.start > model.rewound_at.get(self.board, -inf))
-        board = model.board(self.board)
-        identity = board.name, board.generation
+        boards = model.board(self.board).siblings
         backups = [model.backups.get(time) for time in (self.start, self.end)]
-        require(all(each and identity in each.scores for each in backups))
+        for board in boards:
+            require(all(each and (board.name, board.generation) in each.scores for each in backups))
+            require(not any(map(board.has_changed_bucket, board.held_windows())))
         require(all(each.shards == model.shards[model.home] for each in backups))
-        require(not any(map(board.has_changed_bucket, board.held_windows())))
-        model.rewound_at[self.board] = model.now
+        for board in boards:
+            self._rewind(model, board, backups)
+
+    def _rewind(self, model, board, backups):
+        identity = board.name, board.generation
+        model.rewound_at[board.name] = model.now
         windows = board.open_windows(model.now)
         if board.has_only_buckets:
             require(not model.old_regions)
@@ -353,11 +358,12 @@ class Rewind(Step):
                 if member in end and not board.is_erased(member):
                     empty = new_score(member, board.definition)
                     score.rewind(start.get(member, empty), end[member], self.end)
-                    model.note("rewinds", self.board, member)
+                    model.note("rewinds", board.name, member)
 
     async def send(self, ring, model):
         interval = "--from", ring.backup_file(self.start), "--to", ring.backup_file(self.end)
-        await ring.command(model.home, "board", "rewind", self.board, *interval, "--yes")
+        name = model.board(self.board).definition.defined_name
+        await ring.command(model.home, "board", "rewind", name, *interval, "--yes")
 
 
 @step
@@ -393,10 +399,14 @@ class SetTier(Step):
 
 @step
 class Reset(Step):
-    """Starts a new generation, by a reset or by retiring the board and creating it again."""
+    """Starts a new generation, by a reset or by retiring the board and creating it again.
+
+    is_alone: it applies to one board of a family, instead of all.
+    """
 
     board: str
     retires: bool = False
+    is_alone: bool = False
 
     routes = ("reset_board", "retire_board", "create_board")
     weight = 1.7
@@ -404,24 +414,31 @@ class Reset(Step):
 
     @classmethod
     def draw(cls, pick):
-        return cls(pick.board(lambda each: not each.is_counters).name, pick.chance(0.4))
+        board = pick.board(lambda each: not each.is_counters)
+        retires = pick.chance(0.4)
+        return cls(board.name, retires, bool(board.definition.family) and pick.chance(0.7))
 
     def apply(self, model):
-        board = model.board(self.board)
-        model.former_boards.append(board)
-        model.boards[self.board] = Board(
-            model, board.definition, board.generation + 1, board.season_end
-        )
-        model.note("resets", self.board)
+        named = model.board(self.board)
+        for board in [named] if self.is_alone else named.siblings:
+            model.former_boards.append(board)
+            new = Board(model, board.definition, board.generation + 1, board.season_end)
+            new.own_resets = board.own_resets + self.is_alone
+            for window in board.windows.values() if self.is_alone else ():  # they are the family's
+                new.table(window).disqualified = board.table(window).disqualified
+            model.boards[board.name] = new
+            model.note("resets", board.name)
 
     async def send(self, ring, model):
         board = model.board(self.board)
+        name = self.board if self.is_alone else board.definition.defined_name
         if self.retires:
-            await ring.write("retire_board", model.home, board=self.board)
+            await ring.write("retire_board", model.home, board=name)
+        if self.retires and not self.is_alone:
             document = board.definition.document(board.season_end)
-            await ring.write("create_board", model.home, document, board=self.board)
+            await ring.write("create_board", model.home, document, board=name)
         else:
-            await ring.write("reset_board", model.home, board=self.board)
+            await ring.write("reset_board", model.home, board=name)
 
 
 @step
@@ -437,15 +454,22 @@ class DeleteGenerations(Step):
         return cls(pick.one_of(pick.model.former_boards).name)
 
     def apply(self, model):
-        former = [each for each in model.former_boards if each.name == self.board]
+        board = model.board(self.board)
+        names = {each.name for each in board.siblings}
+        former = [
+            each
+            for each in model.former_boards
+            if each.name in names and each.defined_generation < board.defined_generation
+        ]
         require(any(not each.is_deleted for each in former))
-        for board in former:
-            board.is_deleted = True
+        for each in former:
+            each.is_deleted = True
         model.note("retention", self.board)
 
     async def send(self, ring, model):
-        before = model.board(self.board).generation
-        await ring.write("delete_board", model.home, board=self.board, before=before, force=True)
+        board = model.board(self.board)
+        name, before = board.definition.defined_name, board.defined_generation
+        await ring.write("delete_board", model.home, board=name, before=before, force=True)
 
 
 @step
@@ -465,20 +489,22 @@ class MoveSeasonEnd(Step):
     def apply(self, model):
         board = model.board(self.board)
         require(model.is_whole and model.now + GRACE < min(self.end, board.season_end))
-        board.season_end = self.end
-        board.table(_current_window(board, SEASON))
+        for each in board.siblings:
+            each.season_end = self.end
+            each.table(_current_window(each, SEASON))
 
     async def send(self, ring, model):
-        document = model.board(self.board).definition.document(self.end)
+        definition = model.board(self.board).definition
+        document, name = definition.document(self.end), definition.defined_name
         if model.now // 60 % 2:
             try:
-                await ring.write("define_board", model.home, document, board=self.board)
+                await ring.write("define_board", model.home, document, board=name)
             except ResponseError as error:  # only an update may shorten a season
                 expect(f"the definition of {self.board}", error.code, "board_conflict")
             else:
                 return
         patch = {"windows": document["windows"]}
-        await ring.write("update_board", model.home, patch, board=self.board)
+        await ring.write("update_board", model.home, patch, board=name)
 
 
 @step

@@ -32,7 +32,7 @@ def _has_changed(board, window, final):
 
 @step
 class Ban(Step):
-    """Bans a member or lifts its ban, on one board or on all."""
+    """Bans a member or lifts its ban, on one board, on a family or on all."""
 
     member: str
     board: str | None = None
@@ -48,16 +48,23 @@ class Ban(Step):
         if pick.chance(0.35 * len(bans)):
             return cls(*pick.one_of(bans), lifts=True)
         board = pick.board()
-        return cls(pick.scored_member(board), board.name if pick.chance(0.5) else None)
+        member, name = pick.scored_member(board), board.name
+        if board.definition.family and pick.chance(0.5):
+            name = board.definition.family
+        return cls(member, name if pick.chance(0.5) else None)
 
     def apply(self, model):
         require(self.member not in model.erased)
-        require(self.board is None or model.board(self.board))
+        names = [
+            b.name for b in model.boards.values() if self.board in (b.name, b.definition.family)
+        ]
+        require(self.board is None or names)
         if self.lifts:
             model.bans.discard((self.member, self.board))
         else:
             model.bans.add((self.member, self.board))
-            model.note("bans", self.board, self.member)
+            for name in names or [None]:
+                model.note("bans", name, self.member)
 
     async def send(self, ring, model):
         route = ("delete_ban" if self.lifts else "put_ban") + ("" if self.board else "_everywhere")
@@ -96,17 +103,19 @@ class Disqualify(Step):
 
     def apply(self, model):
         board = model.board(self.board)
-        table = board.table(_window(board, self.window))
+        window = _window(board, self.window)
         require(self.member not in model.erased)
-        if self.lifts:
-            table.disqualified.discard(self.member)
-        else:
-            table.disqualified.add(self.member)
-            model.note("disqualifications", self.board, self.member)
+        for each in board.siblings:
+            if self.lifts:
+                each.table(window).disqualified.discard(self.member)
+            else:
+                each.table(window).disqualified.add(self.member)
+                model.note("disqualifications", each.name, self.member)
 
     async def send(self, ring, model):
         route, body = ("reinstate", None) if self.lifts else ("disqualify", {"reason": "a bot"})
-        target = {"board": self.board, "window": self.window, "member": self.member}
+        name = model.board(self.board).definition.defined_name
+        target = {"board": name, "window": self.window, "member": self.member}
         await ring.write(route, model.home, body, **target)
 
 
@@ -135,6 +144,7 @@ class Erase(Step):
         for board in model.boards.values():
             if not board.definition.has_items:
                 model.bans.discard((self.member, board.name))
+                model.bans.discard((self.member, board.definition.defined_name))
             if board.definition.is_counters:  # the counter stays, but nothing hides it any more
                 board.table(ALL).disqualified.discard(self.member)
         model.note("erasures", member=self.member)

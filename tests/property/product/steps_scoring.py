@@ -73,7 +73,7 @@ class Enter(Step):
         model.check_not_erased(self.actor)
         if definition.stores_keys and self.at < model.now - definition.key_retention:
             raise RejectedError("key_expired")
-        identity = self.board, self.member, self.key
+        identity = self.board, board.own_resets, self.member, self.key
         is_retry = identity in model.keys
         windows = board.open_windows(self.at)
         has_bucket = board.bucket(self.at) is not None and day_at(self.at).is_open(model.now)
@@ -119,12 +119,12 @@ class Enter(Step):
 
     def _deliver_later(self, home, generation, windows, results, *, has_bucket):
         accepted_at, partitioned_at = home.now, home.partition.since
-        identity = self.board, self.member, self.key
 
         def deliver():
             # If the board was reset meanwhile, the entry is stored in the earlier generation.
             boards = (*home.boards.values(), *home.former_boards)
             (board,) = (b for b in boards if (b.name, b.generation) == (self.board, generation))
+            identity = self.board, board.own_resets, self.member, self.key
             is_first = accepted_at <= home.keys.setdefault(identity, accepted_at)
             tables = [board.table(window) for window in windows]
             tables += [board.bucket(self.at)] if has_bucket else []
@@ -256,7 +256,8 @@ class Merge(Step):
         model.check_not_erased(guest)
         model.check_not_erased(user)
         boards = [each for each in model.boards.values() if each.has_cells_of(guest)]
-        scopes = [None, *(each.name for each in boards if each.definition.merges_scores)]
+        movable = [each.definition for each in boards if each.definition.merges_scores]
+        scopes = [None, *(each.name for each in movable), *(each.defined_name for each in movable)]
         codes = ["member_banned"] if any((guest, each) in model.bans for each in scopes) else []
         codes += ["already_merged"] if model.merged_into.get(guest, user) != user else []
         if codes:
