@@ -97,7 +97,8 @@ def next_version(
     if (board is None or board.retired) and catalog.count_in_use >= BOARDS_MAX:
         raise TooLarge(
             f"boards: the limit of {BOARDS_MAX} boards in use has been reached",
-            hint="retire unused boards with `tallyring board retire` or DELETE /v1/boards/{board}",
+            hint="retire unused boards with `tallyring board retire` or DELETE /v1/boards/{board}."
+            " A family, such as level.*, has any number of boards and counts as one",
         )
     if is_family(name) and (board is None or board.retired):
         _check_no_overlap(catalog, name)

@@ -11,7 +11,7 @@ from typing import TypeAlias
 from agent.boards.bans import ban_in, board_in
 from agent.boards.catalog import BoardWindow
 from agent.boards.definition import COUNTERS
-from agent.boards.families import versioned_subboard
+from agent.boards.families import VERSION_SLOT, versioned_subboard
 from agent.crdt.cell import MemberKey, Row
 from agent.crdt.slot import Kind
 from agent.crdt.space import (
@@ -112,7 +112,7 @@ class PolicyChanges:
         """Remove the pairs of subboards that were reset or retired."""
         ranges: dict[str, list[LexRange]] = {}
         for row in rows:
-            if row.space == BOARDS_SPACE and (
+            if (row.space, row.slot) == (BOARDS_SPACE, VERSION_SLOT) and (
                 subboard := versioned_subboard(row.member, row.major)
             ):
                 ranges.setdefault(subboard.family, []).append(superseded_range(subboard))

@@ -96,46 +96,45 @@ async def _page_of_boards(
     context: RankContext, request: ListMemberRanks
 ) -> tuple[list[str], str | None]:
     """The next boards to read, and the cursor. Of a family, only those that rank the member."""
-    ordinary = accessible_boards(context, request.prefix, request.cursor)
-    count = request.limit + 1
-    names = {*islice((board.name for board in ordinary if not board.is_family), count)}
-    reads = (_ranking_subboards(context, request, each) for each in _families(context, request))
-    by_family = await asyncio.gather(*reads)
-    names.update(*by_family)
-    ordered = sorted(names)
-    # A full list may have fewer distinct names than the page, if one is there in two versions.
-    ends = [each[-1] for each in by_family if len(each) == count]
-    if len(ordered) > request.limit:
-        ends.append(ordered[request.limit - 1])
-    end = min(ends, default=None)
-    page = [name for name in ordered if end is None or name <= end]
-    return [*filter(context.caller.allows, page)], end
+    boards = accessible_boards(context, request.prefix, request.cursor)
+    names = {*islice((board.name for board in boards if not board.is_family), request.limit + 1)}
+    for family in _families(context, request):
+        names |= await _ranking_subboards(context, request, family)
+    page = sorted(names)[: request.limit]
+    return page, page[-1] if len(names) > request.limit else None
 
 
 def _families(context: RankContext, request: ListMemberRanks) -> list[Board]:
-    """The families in use that may have boards with the prefix."""
-    catalog, prefix = context.services.state.catalog, request.prefix or ""
-    if not catalog.has_families:
+    """The families in use that may have boards with the prefix, which the caller may access."""
+    catalog, prefix = context.services.state.catalog, _narrowed_prefix(context, request)
+    if prefix is None or not catalog.has_families:
         return []
     boards = chain(catalog.families_over(prefix), catalog.with_prefix(prefix))
     return [board for board in boards if board.is_family and board.definition is not None]
 
 
+def _narrowed_prefix(context: RankContext, request: ListMemberRanks) -> str | None:
+    """The longer of the request's prefix and the token's; None if they exclude each other."""
+    shorter, longer = sorted((request.prefix or "", context.caller.prefix), key=len)
+    return longer if longer.startswith(shorter) else None
+
+
 async def _ranking_subboards(
     context: RankContext, request: ListMemberRanks, family: Board
-) -> list[str]:
-    """The names of up to `limit` + 1 subboards that may rank the member."""
-    services, prefix = context.services, request.prefix or ""
-    first = first_label(family.name, prefix, request.cursor or "")
+) -> set[str]:
+    """The caller's next subboards that may rank the member: over `limit` of them, or all."""
+    services, prefix = context.services, _narrowed_prefix(context, request) or ""
     try:
         window = services.whole_window(family, request.window)
     except NotFound:
-        return []
-    if first is None:
-        return []
-    member, count = request.member.encode(), request.limit + 1
-    names = await subboards_of(services.ranks.sets, window, member, first, count)
-    return [name for name in names if name.startswith(prefix)]
+        return set()
+    names, member = set[str](), request.member.encode()
+    first = first_label(family.name, prefix, request.cursor or "")
+    while first is not None and len(names) <= request.limit:
+        page = await subboards_of(services.ranks.sets, window, member, first, request.limit + 1)
+        names.update(it for it in page if it.startswith(prefix) and context.caller.allows(it))
+        first = first_label(family.name, prefix, page[-1]) if len(page) > request.limit else None
+    return names
 
 
 def _check_window(context: RankContext, request: ListMemberRanks) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -45,6 +46,11 @@ class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def private(self, text: str) -> str:
         """A reason, a moderator's name or an idempotency key; empty without the `admin` scope."""
         return text if "admin" in self.scopes else ""
+
+    @property
+    def prefix(self) -> str:
+        """What the names of all of its boards start with."""
+        return re.split(r"[*?[]", self.boards)[0]
 
     def allows(self, board: str) -> bool:
         """Whether the token may be used on a board; for a family, on every possible board."""

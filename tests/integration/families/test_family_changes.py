@@ -242,11 +242,12 @@ async def test_token_pattern_must_cover_a_whole_family(api):
     for who in ("some", "short"):
         assert (await family.call("PUT", "/v1/boards/@*", {"rule": "best"}, who)).status == 403
     await family.ok("PUT", "/v1/boards/@*", {"rule": "best"}, "whole")
-    await family.play(a1={"ann": 1}, b={"ann": 2})
+    await family.play(a1={"ann": 1}, b={"ann": 2}, **{f"{each}1": {"ann": 1} for each in "0cd"})
     assert (await family.call("GET", "/v1/boards/@b/entries", who="some")).status == 403
     assert (await family.call("GET", "/v1/boards/@*/scores", who="short")).status == 403
-    page = await family.ok("GET", "/v1/ranks/ann", who="some")
-    assert [row["board"] for row in page["boards"]] == ["t.a1"]
+    for who, board in (("some", "t.a1"), ("short", "t.b")):  # nor may the cursor name another
+        page = await family.ok("GET", "/v1/ranks/ann?limit=1", who=who)
+        assert ([row["board"] for row in page["boards"]], page["next"]) == ([board], None)
 
 
 async def test_rate_limit_applies_to_each_board_and_names_the_member(family):

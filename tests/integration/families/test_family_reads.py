@@ -12,6 +12,7 @@ from redis.asyncio import Redis
 
 from agent.entry import rfc3339
 from agent.ranks.keys import Keys
+from bench import rank_servers
 from bench.local_reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.chaos.ranks import RankServer
@@ -44,11 +45,14 @@ VARYING = {"as_of", "max_lag_ms", "next", "previous_cursor", "origin", "lsn", "p
 
 
 @pytest_asyncio.fixture(
-    scope="module", loop_scope="module", params=[(1, False), (2, True)], ids=["1", "2-details"]
+    scope="module",
+    loop_scope="module",
+    params=[(1, False, False), (2, True, False), (2, False, True)],
+    ids=["1", "2-details", "2-cluster"],
 )
 async def region(request, tmp_path_factory):
     """With shards, all requests go through a reader."""
-    shards, details = request.param
+    shards, details, is_cluster = request.param
     settings = SETTINGS | {
         "ring": {"shards": shards},
         "redis": {"details": details},
@@ -56,9 +60,13 @@ async def region(request, tmp_path_factory):
         "api": {"shard_read_s": 10.0, "after_wait_s": 8.0, "rank_wait_s": 5.0},
     }
     async with AsyncExitStack() as stack:
-        redis = RankServer(tmp_path_factory.mktemp("redis"))
-        stack.push_async_callback(redis.stop)
-        await redis.start()
+        folder = tmp_path_factory.mktemp("redis")
+        if is_cluster:  # it reads each shard separately
+            redis = await stack.enter_async_context(rank_servers.cluster(folder))
+        else:
+            redis = RankServer(folder)
+            stack.push_async_callback(redis.stop)
+            await redis.start()
         ring = LocalRing(["eu"], settings=settings, redis_urls={"eu": redis.url})
         url = (await stack.enter_async_context(ring))["eu"].url
         if shards > 1:
@@ -183,7 +191,8 @@ async def test_boards_of_a_family_respond_like_ordinary_boards(region, kind):
     _, lift = await region.call("DELETE", "/v1/bans/m4")
     await twins.settle(lift["position"])
 
-    await region.redis.flush()
+    if isinstance(region.redis, RankServer):
+        await region.redis.flush()
     _, written = await twins.send("POST", "/v1/boards/@a.b/entries", twins.entry(rng))
     await twins.compare_reads(rng)
     assert written["entries"][0]["member"] in MEMBERS
@@ -195,6 +204,8 @@ async def test_audit_finds_no_difference(region):
 
 
 async def test_audit_repairs_a_missing_and_a_stray_element(region):
+    if not isinstance(region.redis, RankServer):
+        pytest.skip("the test changes a key on a single server")
     ann, bob, eve = members(0, 3, region.shards)
     await region.call("PUT", "/v1/boards/damaged.*", {"rule": "best"})
     entries = [{"member": ann, "score": 1}, {"member": bob, "score": 2}]
