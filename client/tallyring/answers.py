@@ -32,6 +32,12 @@ Value: TypeAlias = int | Any
 Move: TypeAlias = Literal["up", "down"]
 
 
+def load_pickle(result: Any, state: Sequence[object]) -> None:
+    """A `__setstate__` for results whose pickles from older clients lack the last fields."""
+    for at, each in enumerate(fields(result)):
+        object.__setattr__(result, each.name, state[at] if at < len(state) else each.default)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Written:
     """The result of a write. Iterating over it yields the result of each entry.
@@ -97,10 +103,7 @@ class RankedWritten(Written):
     neighbors: Sequence[RankedEntry] = ()
     profile: Profile | None = None
 
-    def __setstate__(self, state: Sequence[object]) -> None:
-        """Load a pickle. One from 0.10.0 lacks the last fields."""
-        for at, each in enumerate(fields(self)):
-            object.__setattr__(self, each.name, state[at] if at < len(state) else each.default)
+    __setstate__ = load_pickle
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,11 +112,16 @@ class Corrected(Written):
 
     score, previous: the new and old score by window ID; None where the member has none.
     changed: False if this correction or a newer one was already stored, as after a retry.
+    boards: after a removal from a whole family, those of its boards on which the member had a
+        score. `score` and `previous` are then empty.
     """
 
     changed: bool
     at: datetime
     previous: Mapping[str, Value | None]
+    boards: Sequence[str] = ()
+
+    __setstate__ = load_pickle
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -387,6 +395,7 @@ class Board:
     removed: the options, windows and groupings that `define` removed, such as "windows.week".
     shortened: the seasons whose end this call moved to an earlier time.
     warnings: what an operator should know about the definition or this change.
+    family: set for a board of a family, whose definition it has. Only `generation` is its own.
     """
 
     board: str
@@ -399,6 +408,17 @@ class Board:
     removed: Sequence[str] = ()
     shortened: Sequence[str] = ()
     warnings: Sequence[str] = ()
+    family: str | None = None
+
+    __setstate__ = load_pickle
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FamilyBoard:
+    """A board of a family, and its number of ranked members."""
+
+    board: str
+    total: int
 
 
 class Window(TypedDict, total=False):

@@ -211,6 +211,7 @@ class Client(Blocking[AsyncClient]):
     update = waits(AsyncClient.update)
     board = waits(AsyncClient.board)
     boards = iterates(AsyncClient.boards)
+    family_boards = iterates(AsyncClient.family_boards)
     windows = iterates(AsyncClient.windows)
     request = waits(AsyncClient.request)
     flush = waits(AsyncClient.flush)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from tallyring.answers import Value, Written
+from tallyring.answers import Value, Written, load_pickle
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,12 +54,15 @@ class Lookup:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListedScore:
-    """A member's score in a list that is sorted by name."""
+    """A member's score in a list that is sorted by name. Only a family's rows have `board`."""
 
     member: str
     score: Value
     reached_at: datetime | None = None
     data: Any = None
+    board: str | None = None
+
+    __setstate__ = load_pickle
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

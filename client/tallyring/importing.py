@@ -18,7 +18,7 @@ BATCH_ROWS = 1_000
 
 
 class Result(TypedDict):
-    """A dated result to import. Boards that keep results require `key`."""
+    """A dated result to import. Boards that keep results require `key`, and a family `board`."""
 
     member: Id
     score: Score
@@ -26,6 +26,7 @@ class Result(TypedDict):
     key: NotRequired[Id]
     data: NotRequired[Any]
     groups: NotRequired[Mapping[str, Id | None]]
+    board: NotRequired[str]
 
 
 async def import_rows(

@@ -12,7 +12,7 @@ from tallyring.batch_reads import READS_PATH
 
 POSTED_READS = ("/v1/ranks", "/among", "/lookup", "/live")
 _needs_redis = re.compile(
-    r"/v1/(ranks|explain/|boards/[^/]+/(entries|(rank|among|jumps|outliers|groups/[^/]+)$))"
+    r"/v1/(ranks|explain/|boards/[^/]+/(entries|(rank|among|boards|jumps|outliers|groups/[^/]+)$))"
 ).match
 # These need Redis only in computed windows, such as sliding ones. Counters have none.
 _is_lookup = re.compile(r"/v1/boards/(?!counters/)[^/]+/lookup").fullmatch

@@ -7,7 +7,16 @@ from datetime import UTC, datetime
 from typing import Unpack
 
 from tallyring._http.transport import path_of
-from tallyring.answers import Board, BoardOptions, Definition, Window, WindowState, answer
+from tallyring.answers import (
+    Board,
+    BoardOptions,
+    Definition,
+    FamilyBoard,
+    Window,
+    WindowState,
+    Written,
+    answer,
+)
 from tallyring.methods.base import BaseClient
 
 
@@ -17,7 +26,8 @@ class BoardMethods(BaseClient):
     async def create(self, board: str, **definition: Unpack[Definition]) -> Board:
         """Create a board if it is missing or retired. An existing board is returned unchanged.
 
-        Raises `board_conflict` if an option that cannot be changed differs, such as `order`.
+        Raises `board_conflict` if an option that cannot be changed differs, such as `order`. A name
+        such as `track.*` creates a family, whose boards need no creation.
         """
         return answer(
             Board, await self.request("POST", path_of("boards", board), _body(definition))
@@ -47,6 +57,23 @@ class BoardMethods(BaseClient):
         """Yield the boards that the token can access in name order, optionally by name prefix."""
         async for board in self._items_by_offset("/v1/boards", "boards", {"prefix": prefix}):
             yield answer(Board, board)
+
+    async def family_boards(
+        self,
+        family: str,
+        *,
+        window: str | None = None,
+        prefix: str | None = None,
+        after: Written | str | None = None,
+    ) -> AsyncGenerator[FamilyBoard]:
+        """Yield the boards of a family, such as `track.*`, that have ranks in a window.
+
+        They are in name order. `prefix` is the start of their full names, such as `track.8f`.
+        """
+        path = path_of("boards", family, "boards")
+        rows = self._items_by_cursor(path, "boards", window, after, ranks=True, prefix=prefix)
+        async for row in rows:
+            yield answer(FamilyBoard, row)
 
     async def windows(
         self, board: str, *, generation: int | None = None

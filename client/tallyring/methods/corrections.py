@@ -37,7 +37,8 @@ class CorrectionMethods(BaseClient):
     ) -> Corrected:
         """Remove a member's score from one window, or by default from all open windows.
 
-        Corrections are ordered by `at`, then `key`. They are never queued in the outbox.
+        Corrections are ordered by `at`, then `key`. They are never queued in the outbox. With
+        the name of a family, it removes the member's score from each of its boards.
         """
         query = {"window": window, "reason": reason, **self._correction_id(board, member, at, key)}
         return await self._correct("DELETE", board, member, None, query)

@@ -98,6 +98,7 @@ class ReadMethods(BaseClient):
         """A member's scores and ranks on up to 100 boards whose names start with `prefix`.
 
         For the following page, pass the result's `next` as `cursor`. `exact` is as in `rank`.
+        Of a family's boards, it lists only those that rank the member, and a page may be short.
         """
         query = {"prefix": prefix, "window": window, "limit": limit, "cursor": cursor}
         query["exact"] = None if exact is None else str(exact).lower()

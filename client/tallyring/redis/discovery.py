@@ -80,7 +80,10 @@ class Discovery:
             del self._loading[board]
         topology = Topology.of(watermark)
         if text is None:
-            hint = "if the board exists, rebuild this region's ranks"
+            hint = (
+                "a board of a family cannot be read directly from Redis, so use Client for it."
+                " If an ordinary board has this name, rebuild this region's ranks"
+            )
             raise error("unknown_board", 404, f"Redis has no board {board!r}", hint=hint)
         fields = json.loads(text)
         index = BoardIndex(topology, *(fields.get(name) for name in BoardIndex._fields[1:]))

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 60160dad02cb3fea
+// Made by `make typescript` from 244ba568757393d5
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).
@@ -18,7 +18,7 @@
  */
 import { BoardMethods } from "./methods/boards.js";
 export type { Settings } from "./methods/base.js";
-export type { Board, BoardChanges, Definition, WindowState } from "./methods/boards.js";
+export type { Board, BoardChanges, Definition, FamilyBoard, WindowState } from "./methods/boards.js";
 export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Merged, Retracted } from "./methods/corrections.js";
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./methods/counters.js";

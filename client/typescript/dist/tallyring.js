@@ -1,4 +1,4 @@
-// Made by `make typescript` from 60160dad02cb3fea
+// Made by `make typescript` from 244ba568757393d5
 /**
  * Tallyring client for Node and browsers, with the methods and retry rules of the Python client.
  * Response types are generated from the OpenAPI document (api.d.ts).

@@ -18,7 +18,7 @@
 import { BoardMethods } from "./methods/boards.js";
 
 export type { Settings } from "./methods/base.js";
-export type { Board, BoardChanges, Definition, WindowState } from "./methods/boards.js";
+export type { Board, BoardChanges, Definition, FamilyBoard, WindowState } from "./methods/boards.js";
 export type { FinalResult, Store } from "./consumer.js";
 export type { Corrected, Correction, Merged, Retracted } from "./methods/corrections.js";
 export type { CounterChange, CounterValue, ListedScore, Lookup } from "./methods/counters.js";

@@ -175,6 +175,9 @@ test("boards and windows", async () => {
   assert.equal(Date.parse((await game.board("b")).windows[0].next_reset), MIDNIGHT);
   const [, yesterday] = await all(game.windows("b"));
   assert.deepEqual([yesterday.window, yesterday.state], [DAY, "certified"]);
+  await game.create("track.*", { rule: "best" });
+  const after = await game.score("track.a", "ann", 1);
+  assert.deepEqual(await all(game.familyBoards("track.*", { after })), [{ board: "track.a", total: 1 }]);
 });
 
 test("leagues", async () => {

@@ -206,6 +206,9 @@ def boards(game):
     assert game.board("b").windows[0].next_reset == MIDNIGHT
     today, yesterday, _ = game.windows("b")
     assert (today.end, yesterday.window, yesterday.state) == (MIDNIGHT, DAY, "certified")
+    game.create("track.*", rule="best")
+    lap = game.score("track.a", "ann", 1)
+    assert [each.board for each in game.family_boards("track.*", after=lap)] == ["track.a"]
 
 
 def leagues(game):

@@ -1,4 +1,4 @@
-// Made by `make typescript` from 32e8aa08f0a90876
+// Made by `make typescript` from 8e026af16966315e
 import type { Id } from "../ids.js";
 import type { After, Reading, Written } from "../types.js";
 import { ActiveCalls } from "./active-calls.js";

@@ -1,5 +1,5 @@
-// Made by `make typescript` from 2e765944f5ac47f7
-import type { Schemas, Scored } from "../types.js";
+// Made by `make typescript` from fd6bbfc238721ba1
+import type { Reading, Schemas, Scored } from "../types.js";
 import { ModerationMethods } from "./moderation.js";
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
 export type Definition = Omit<Schemas["Definition"], "windows" | "members"> & {
@@ -10,11 +10,13 @@ export type Definition = Omit<Schemas["Definition"], "windows" | "members"> & {
 export type BoardChanges = {
     [K in keyof Definition]?: Definition[K] | null;
 };
+export type FamilyBoard = Schemas["FamilyBoard"];
 export type WindowState = Schemas["WindowState"];
 export declare class BoardMethods extends ModerationMethods {
     /**
      * Create a board if it is missing or retired. An existing board is returned unchanged. Throws
-     * `board_conflict` if an option that cannot be changed differs, such as `order`.
+     * `board_conflict` if an option that cannot be changed differs, such as `order`. A name such as
+     * `track.*` creates a family, whose boards need no creation.
      */
     create<S = number>(board: string, definition: Definition): Promise<Board<S>>;
     /**
@@ -31,6 +33,13 @@ export declare class BoardMethods extends ModerationMethods {
     boards<S = number>(given?: {
         prefix?: string;
     }): AsyncGenerator<Board<S>>;
+    /**
+     * Yield the boards of a family, such as `track.*`, that have ranks in a window. They are in name
+     * order. `prefix` is the start of their full names, such as `track.8f`.
+     */
+    familyBoards(family: string, given?: Reading & {
+        prefix?: string;
+    }): AsyncGenerator<FamilyBoard>;
     /** Yield a board's open and past windows, in definition order and then newest first. */
     windows(board: string, query?: {
         generation?: number;

@@ -1,11 +1,12 @@
-// Made by `make typescript` from 2e765944f5ac47f7
+// Made by `make typescript` from fd6bbfc238721ba1
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { path } from "../http/transport.js";
 import { ModerationMethods } from "./moderation.js";
 export class BoardMethods extends ModerationMethods {
     /**
      * Create a board if it is missing or retired. An existing board is returned unchanged. Throws
-     * `board_conflict` if an option that cannot be changed differs, such as `order`.
+     * `board_conflict` if an option that cannot be changed differs, such as `order`. A name such as
+     * `track.*` creates a family, whose boards need no creation.
      */
     async create(board, definition) {
         return this.request("POST", path("boards", board), { body: expanded(definition) });
@@ -29,6 +30,13 @@ export class BoardMethods extends ModerationMethods {
     /** Yield the boards that the token can access in name order, optionally by name prefix. */
     boards(given = {}) {
         return this.itemsByOffset("/v1/boards", "boards", { prefix: given.prefix });
+    }
+    /**
+     * Yield the boards of a family, such as `track.*`, that have ranks in a window. They are in name
+     * order. `prefix` is the start of their full names, such as `track.8f`.
+     */
+    async *familyBoards(family, given = {}) {
+        yield* this.itemsByCursor(path("boards", family, "boards"), "boards", given, true, { prefix: given.prefix });
     }
     /** Yield a board's open and past windows, in definition order and then newest first. */
     async *windows(board, query = {}) {

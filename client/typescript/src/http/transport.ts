@@ -32,7 +32,7 @@ const STALE_MS = 15_000; // how long a stream avoids a fallback region that had 
 export const MAY_CHANGE = ["not_ranked", "unknown_board", "unknown_window"];
 export const READS_PATH = "/v1/ranks";
 /** The routes whose reads wait for the agent's Redis. */
-const REDIS_PATHS = /^\/v1\/(ranks|explain\/|boards\/[^/]+\/(entries|(rank|among|jumps|outliers|groups\/[^/]+)$))/;
+const REDIS_PATHS = /^\/v1\/(ranks|explain\/|boards\/[^/]+\/(entries|(rank|among|boards|jumps|outliers|groups\/[^/]+)$))/;
 /** These need Redis only in computed windows, such as sliding ones. Counters have none. */
 const LOOKUP_PATHS = /^\/v1\/boards\/(?!counters\/)[^/]+\/lookup$/;
 const PLAYER = "Tallyring-Player";

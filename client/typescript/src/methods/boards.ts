@@ -1,6 +1,6 @@
 /** Definitions of boards, and their windows. Changes require the admin scope. */
 import { path } from "../http/transport.js";
-import type { Schemas, Scored } from "../types.js";
+import type { Reading, Schemas, Scored } from "../types.js";
 import { ModerationMethods } from "./moderation.js";
 
 export type Board<S = number> = Scored<Schemas["BoardAnswer"], S>;
@@ -10,12 +10,14 @@ export type Definition = Omit<Schemas["Definition"], "windows" | "members"> & {
 };
 /** Fields to change in a definition. `null` restores a default; `windows` replaces the list. */
 export type BoardChanges = { [K in keyof Definition]?: Definition[K] | null };
+export type FamilyBoard = Schemas["FamilyBoard"];
 export type WindowState = Schemas["WindowState"];
 
 export class BoardMethods extends ModerationMethods {
   /**
    * Create a board if it is missing or retired. An existing board is returned unchanged. Throws
-   * `board_conflict` if an option that cannot be changed differs, such as `order`.
+   * `board_conflict` if an option that cannot be changed differs, such as `order`. A name such as
+   * `track.*` creates a family, whose boards need no creation.
    */
   async create<S = number>(board: string, definition: Definition): Promise<Board<S>> {
     return this.request("POST", path("boards", board), { body: expanded(definition) });
@@ -43,6 +45,14 @@ export class BoardMethods extends ModerationMethods {
   /** Yield the boards that the token can access in name order, optionally by name prefix. */
   boards<S = number>(given: { prefix?: string } = {}): AsyncGenerator<Board<S>> {
     return this.itemsByOffset("/v1/boards", "boards", { prefix: given.prefix });
+  }
+
+  /**
+   * Yield the boards of a family, such as `track.*`, that have ranks in a window. They are in name
+   * order. `prefix` is the start of their full names, such as `track.8f`.
+   */
+  async *familyBoards(family: string, given: Reading & { prefix?: string } = {}): AsyncGenerator<FamilyBoard> {
+    yield* this.itemsByCursor(path("boards", family, "boards"), "boards", given, true, { prefix: given.prefix });
   }
 
   /** Yield a board's open and past windows, in definition order and then newest first. */
