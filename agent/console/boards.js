@@ -3,7 +3,7 @@ import { get, pathOf, usePolled } from "./api.js";
 import { DefinitionForm } from "./definition.js";
 import { html, useState } from "./html.js";
 import { Card, ProblemBox } from "./parts.js";
-import { RULES, boardLink, nounOf, plural, windowWords } from "./words.js";
+import { RULES, boardLink, isFamily, nounOf, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const COUNT_EVERY_MS = 60_000;
@@ -55,7 +55,9 @@ function Found({ boards, search }) {
         <strong>${board}</strong>
         <span>${RULES[definition.rule]}</span>
         <small>${windows.map((its) => its.name).join(" · ")}</small>
-        <${MemberCount} board=${board} noun=${nounOf({ board, definition })} />
+        ${isFamily(board)
+          ? html`<small>family of boards</small>`
+          : html`<${MemberCount} board=${board} noun=${nounOf({ board, definition })} />`}
       </a></li>`)}
     </ul>`;
 }

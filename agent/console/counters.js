@@ -6,9 +6,9 @@ import { Choice } from "./fields.js";
 import { html, useState } from "./html.js";
 import { Item } from "./item.js";
 import { PAGE } from "./paging.js";
-import { MemberLinks, PlayerLink, ProblemBox, Table } from "./parts.js";
+import { CursorPager, MemberLinks, PlayerLink, ProblemBox, Table } from "./parts.js";
 import { Banned } from "./player.js";
-import { COUNTERS, boardLink, itemLink, linksOf, nounOf, scoreText, windowWords } from "./words.js";
+import { COUNTERS, boardFinder, boardLink, isFamily, itemLink, linksOf, nounOf, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 2_000;
 const BOARDS_EVERY_MS = 10_000;
@@ -17,10 +17,11 @@ export function Counters({ name, options, caller }) {
   const { data, problem } = usePolled(allBoards, BOARDS_EVERY_MS);
   const [prefix, setPrefix] = useState("");
   if (!data) return html`<${ProblemBox} problem=${problem} />`;
-  const boards = data.filter((its) => nounOf(its) !== "player");
+  const isListed = (its) => nounOf(its) !== "player" && !isFamily(its.board);
+  const boards = data.filter(isListed);
   const requested = options.get("board");
-  const board = boards.find((its) => its.board === (requested ?? COUNTERS)) ?? (!requested && boards[0]);
-  if (!board) return html`<h1>Counters</h1><p>No such board of counters or items was found.</p>`;
+  const board = boardFinder(data)(requested ?? COUNTERS) ?? (!requested && boards[0]);
+  if (!board || !isListed(board)) return html`<h1>Counters</h1><p>No such board of counters or items was found.</p>`;
   const Page = board.board === COUNTERS ? Counter : Item;
   if (name) return html`<${Page} key=${board.board} board=${board} name=${name} caller=${caller} />`;
   const choose = (value) => {
@@ -61,10 +62,7 @@ function List({ board, prefix }) {
         ? html`<${Table} columns=${columns} rows=${page.scores} keyOf=${(row) => row.member} />`
         : html`<p role="status">No ${noun}s found${page.next && " on this page"}.</p>`}
       <div class="actions">
-        ${(page.next || cursors.length > 0) && html`<div class="pager">
-          <button class="quiet" disabled=${!cursors.length} onClick=${() => setCursors(cursors.slice(0, -1))}>Previous</button>
-          <button class="quiet" disabled=${!page.next} onClick=${() => setCursors([...cursors, page.next])}>Next</button>
-        </div>`}
+        <${CursorPager} cursors=${cursors} setCursors=${setCursors} next=${page.next} />
         <a href=${boardLink(board.board)}>Show in rank order</a>
       </div>
     </article>`}`;

@@ -30,7 +30,7 @@ export function Preview({ result, isNew, reset, save, cancel }) {
   return html`<article class=${isDangerous ? "problem" : ""} role="status">
     <${OutdatedPreview} preview=${result} />
     <p><strong>${what}</strong></p>
-    ${created && html`<p>${definitionWords(definition)}</p>`}
+    ${created && html`<p>${definitionWords(definition, board)}</p>`}
     ${changes.length > 0
       && html`<${Table} columns=${columns} rows=${changes} keyOf=${({ field }) => field} stacks />`}
     <section aria-label="Windows">

@@ -9,10 +9,11 @@ import { announce } from "./notice.js";
 import { ProblemBox, closeCard } from "./parts.js";
 import { BandFields, GroupingFields } from "./reward-fields.js";
 import { WindowFields, withStoredBounds } from "./window-fields.js";
-import { RULES, TIES, boardLink, number } from "./words.js";
+import { RULES, TIES, boardLink, isFamily, number } from "./words.js";
 
 const NEW = { rule: "sum", order: "high", windows: [{ name: "all" }] };
 const UNTIMED = ["distinct", "unique", "trend"]; // rules without timestamps or a score range
+const FAMILY_RULES = ["sum", "best", "latest"];
 // Defaults that the agent spells out for some rules, and rejects for the others.
 const RULE_DEFAULTS = { key_retention: "1h", min_entries: 1 };
 
@@ -76,10 +77,11 @@ export function DefinitionForm({ board, tag, changed }) {
             Reset: clear all scores</label>
           <p class="note">Stored scores depend on the disabled options, so only a reset can change them.</p>`
         : html`<${Field} label="Name" value=${name} set=${(value = "") => setName(value.trim())} required
-            maxlength="64" pattern="[a-z0-9][a-z0-9._\\-]*" aria-describedby="name-form" />
-          <p class="note" id="name-form">a to z and 0 to 9, then also dot, dash and underscore</p>`}
+            maxlength="64" pattern="[a-z0-9][a-z0-9._\\-]*\\*?" aria-describedby="name-form" />
+          <p class="note" id="name-form">a to z and 0 to 9, then also dot, dash and underscore.
+            ${" "}A final * defines a family, such as track.*</p>`}
       ${fitsControls(definition)
-        ? html`<${Options} definition=${definition} board=${board} fixed=${Boolean(board) && !reset}
+        ? html`<${Options} definition=${definition} board=${board} fixed=${Boolean(board) && !reset} ofFamily=${isFamily(name)}
             change=${(changes) => setText(textOf({ ...definition, ...changes }))} />`
         : html`<p role="alert">The JSON below is not a valid definition.</p>`}
       <details>
@@ -132,9 +134,10 @@ function fitsControls(definition) {
     && ["windows", "bands", "groups", "columns"].every((field) => isList(definition[field]));
 }
 
-function Options({ definition, board, fixed, change }) {
+function Options({ definition, board, fixed, ofFamily, change }) {
   const { rule, order, ties, windows, score, add, bands, groups, review, members, ...others } = definition;
   const mustChoose = !board && !members && UNTIMED.includes(rule);
+  const rules = Object.entries(RULES).filter(([name]) => !ofFamily || FAMILY_RULES.includes(name));
   const setRule = (value) => {
     const defaults = Object.keys(RULE_DEFAULTS).filter((field) => others[field] === RULE_DEFAULTS[field]);
     change({
@@ -147,7 +150,7 @@ function Options({ definition, board, fixed, change }) {
   return html`
     <div class="fields">
       <${Choice} label="Scoring rule" value=${rule} disabled=${fixed}
-        options=${Object.entries(RULES).map(([name, words]) => [name, `${name}: ${words}`])} set=${setRule} />
+        options=${rules.map(([name, words]) => [name, `${name}: ${words}`])} set=${setRule} />
       <${Choice} label="Rank first" value=${order ?? "high"} disabled=${fixed}
         options=${[["high", "the highest score"], ["low", "the lowest score"]]}
         set=${(value) => change({ order: value })} />
@@ -164,20 +167,20 @@ function Options({ definition, board, fixed, change }) {
         set=${(value) => change({ score: value })} />`}
       ${(add || ["sum", "mean"].includes(rule)) && html`<${AddLimits} limits=${add} columns=${others.columns}
         set=${(value) => change({ add: value })} />`}
-      ${rule !== "trend" && html`<${Field} label="Review before payment" value=${review} placeholder="none"
+      ${rule !== "trend" && (review || !ofFamily) && html`<${Field} label="Review before payment" value=${review} placeholder="none"
         pattern="manual|[0-9]+[smhd]" title="manual, or a duration such as 2d" set=${(value) => change({ review: value })} />`}
     </div>
     <${Kept} options=${others} />
     <${WindowFields} windows=${windows ?? NEW.windows} stored=${board?.definition.windows ?? []}
-      fixed=${fixed} set=${(value) => change({ windows: value })} />
-    <fieldset>
+      fixed=${fixed} ofFamily=${ofFamily} set=${(value) => change({ windows: value })} />
+    ${(bands || !ofFamily) && html`<fieldset>
       <legend>Bands <small>name ranges of ranks; the first match wins</small></legend>
       <${BandFields} bands=${bands ?? []} set=${(value) => change({ bands: value })} />
-    </fieldset>
-    <fieldset>
+    </fieldset>`}
+    ${(groups || !ofFamily) && html`<fieldset>
       <legend>Groups <small>rank within countries, clans or divisions</small></legend>
       <${GroupingFields} groupings=${groups ?? []} set=${(value) => change({ groups: value })} />
-    </fieldset>`;
+    </fieldset>`}`;
 }
 
 // A copy of `object` with one field set; undefined if no field has a value.

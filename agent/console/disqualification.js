@@ -4,18 +4,24 @@ import { html, useState } from "./html.js";
 import { MergeNotice } from "./merges.js";
 import { ProblemBox, Reason, Table, Time } from "./parts.js";
 import { byWords } from "./versions.js";
-import { boardLink, scoreText, windowWords } from "./words.js";
+import { boardLink, isFamily, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 
 export const disqualificationPath = ({ board, window }, member) =>
   pathOf("boards", board, "windows", window, "disqualifications", member);
 
+// A family has no single score to explain, so its disqualification is looked up in the member's list.
+async function loadStatus({ board, window }, member) {
+  if (!isFamily(board)) return get(`${pathOf("explain", board, member)}?${new URLSearchParams({ window })}`);
+  const { disqualifications } = await get(`v1/disqualifications?${new URLSearchParams({ member })}`);
+  return { disqualification: disqualifications.find((its) => its.board === board && its.window === window) };
+}
+
 // `openRevision` is set if the window is certified.
 export function Disqualification({ view, member, changed, openRevision }) {
   const { board, window, noun } = view;
-  const load = () => get(`${pathOf("explain", board, member)}?${new URLSearchParams({ window })}`);
-  const { data: explained, problem, reload } = usePolled(load, EVERY_MS);
+  const { data: explained, problem, reload } = usePolled(() => loadStatus(view, member), EVERY_MS);
   const [outcome, setOutcome] = useState(null); // of the last change
   const change = useChange(async (method, body) => {
     setOutcome(await (await call(method, disqualificationPath(view, member), body)).json());
@@ -41,7 +47,9 @@ export function Disqualification({ view, member, changed, openRevision }) {
       : html`${score === null
             ? html`<p role="alert"><span class="tag warning">warning</span> <bdi>${member}</bdi> has no score
                 ${" "}in ${windowWords(window)}. Check the ID.</p>`
-            : html`<p><bdi>${member}</bdi> has ${scoreText(score)} in ${windowWords(window)}. A disqualification
+            : html`<p>${isFamily(board)
+                ? `This applies to ${windowWords(window)} on every board of ${board}.`
+                : html`<bdi>${member}</bdi> has ${scoreText(score)} in ${windowWords(window)}.`} A disqualification
                 ${" "}hides the ${noun} in this window only, and can be undone.</p>`}
           <form onSubmit=${submit}>
             <label>Reason for the disqualification <input name="reason" maxlength="500" required /></label>

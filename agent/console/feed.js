@@ -5,7 +5,7 @@ import { html, useEffect, useRef } from "./html.js";
 import { ProblemBox, Table, Time } from "./parts.js";
 import { Pending, mayListPending } from "./pending.js";
 import { Reviews } from "./review.js";
-import { boardLink, plural, windowWords } from "./words.js";
+import { boardLink, isFamily, plural, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const PAGE = 200;
@@ -25,8 +25,10 @@ async function loadNewest(board, tail) {
   return null;
 }
 
+const boardsWithFinals = async () => (await allBoards()).filter(({ board }) => !isFamily(board));
+
 export function Feed({ options, caller }) {
-  const { data: boards, problem } = usePolled(allBoards, EVERY_MS);
+  const { data: boards, problem } = usePolled(boardsWithFinals, EVERY_MS);
   const seesAll = caller.boards === "*"; // other tokens must name a board
   const board = options.get("board") ?? (seesAll ? "" : boards?.[0]?.board);
   const choose = ({ target: { value } }) => {

@@ -6,8 +6,8 @@ import { Graph } from "./graphs.js";
 import { html, useState } from "./html.js";
 import { Card, ProblemBox, Table } from "./parts.js";
 import { Places, loadPlaces } from "./places.js";
-import { BanForm, Details, Standing } from "./player.js";
-import { itemLink, nounOf, number, repeats, scoreText, windowWords } from "./words.js";
+import { BanForm, Details, Standing, withFamily } from "./player.js";
+import { boardLink, itemLink, nounOf, number, repeats, scoreText, windowWords } from "./words.js";
 
 const EVERY_MS = 10_000;
 const PERIODS = 90;
@@ -30,7 +30,7 @@ export function Item({ board, name, caller }) {
   if (erasure) return html`<${Erased} name=${name} noun=${noun} response=${erasure} mayReadReceipt />`;
   const windows = definition.rule === "trend" ? [] : definition.windows.filter(repeats);
   return html`
-    <p class="back"><a href=${itemLink(board.board, "")}>← ${board.board}</a></p>
+    <p class="back"><a href=${board.family ? boardLink(board.board) : itemLink(board.board, "")}>← ${board.board}</a></p>
     <h1><bdi>${name}</bdi></h1>
     <${ProblemBox} problem=${bans.problem ?? places.problem ?? places.data?.problem} />
     ${bans.data?.map((ban) => html`<${Standing} key=${ban.board ?? ""} ban=${ban} change=${change} />`)}
@@ -38,7 +38,7 @@ export function Item({ board, name, caller }) {
     ${windows.length > 0 && html`<${History} board=${board} name=${name} windows=${windows} stamp=${outcome?.position} />`}
     <article><${Details} board=${board} name=${name} ranks=${outcome} change=${isAdmin && change} /></article>
     ${isAdmin && html`<${Card} title=${`Ban this ${noun}`}>
-      <${BanForm} name=${name} noun=${noun} boards=${[board]} change=${change} /><//>`}
+      <${BanForm} name=${name} noun=${noun} boards=${withFamily(board, caller)} change=${change} /><//>`}
     ${isAdmin && caller.boards === "*" && definition.members !== "items" && html`<${Card} title=${`Erase this ${noun}`}>
       <p role="alert"><span class="tag warning">warning</span> This also erases any user with the same ID.</p>
       <${Erasure} name=${name} noun=${noun} erased=${setErasure} /><//>`}`;

@@ -111,6 +111,14 @@ export function PlayerSearch({ label, name = "", find }) {
   </form>`;
 }
 
+// Previous and Next for a list with only forward cursors. `cursors` are those of the pages up to this one.
+export function CursorPager({ cursors, setCursors, next }) {
+  return (next || cursors.length > 0) && html`<div class="pager">
+    <button class="quiet" disabled=${!cursors.length} onClick=${() => setCursors(cursors.slice(0, -1))}>Previous</button>
+    <button class="quiet" disabled=${!next} onClick=${() => setCursors([...cursors, next])}>Next</button>
+  </div>`;
+}
+
 export const Reason = ({ text }) => text && html`: “<bdi>${text}</bdi>”`;
 
 export function Time({ at }) {

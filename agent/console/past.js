@@ -29,7 +29,7 @@ async function loadPast(member, boards, depth) {
 // Only the first `boards` are searched. `rows` is undefined until they are loaded.
 export function usePast(member, boards) {
   const [depth, setDepth] = useState(WINDOWS_STEP);
-  const candidates = boards.filter(({ definition }) => definition.windows.some(hasEnd));
+  const candidates = boards.filter(({ definition, family }) => !family && definition.windows.some(hasEnd));
   const searched = candidates.slice(0, BOARDS_MAX);
   const key = [depth, ...searched.map(({ board }) => board).sort()].join();
   const { data, problem } = usePolled(() => loadPast(member, searched, depth), EVERY_MS, key);

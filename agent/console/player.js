@@ -10,9 +10,9 @@ import { MemberTiers } from "./league.js";
 import { MergeNotice } from "./merges.js";
 import { Card, PlayerLink, PlayerSearch, ProblemBox, Reason, Time } from "./parts.js";
 import { PastResults, usePast } from "./past.js";
-import { Places, loadPlaces } from "./places.js";
+import { Places, loadAllPlaces } from "./places.js";
 import { DisplayName, ProfileForm, useProfile } from "./profile.js";
-import { nounOf, playerLink, plural, scoreText } from "./words.js";
+import { boardFinder, coversFamily, isFamily, nounOf, playerLink, plural, scoreText } from "./words.js";
 
 const EVERY_MS = 10_000;
 const HISTORIES_MAX = 20; // boards whose bans are looked up, those that were lifted among them
@@ -36,8 +36,8 @@ export function Player({ name, caller }) {
 
 // Returns a test for boards, bans and disqualifications: an item with a player's ID is not that player.
 function ofPlayers(boards) {
-  const ofItems = new Set(boards.filter((its) => its.definition.members === "items").map((its) => its.board));
-  return ({ board }) => !ofItems.has(board);
+  const findBoard = boardFinder(boards);
+  return ({ board }) => findBoard(board)?.definition.members !== "items";
 }
 
 // The bans of players, or those of an item `board`.
@@ -71,15 +71,18 @@ function BanWords({ board, until, reason, by, at }) {
 async function loadProfile(member, isAdmin, position) {
   const all = await allBoards();
   const isOwn = ofPlayers(all);
-  const boards = all.filter(isOwn);
-  const places = await loadPlaces(member, boards, position);
-  const bans = isAdmin ? await loadBans(member, places.ranks, isOwn) : { standing: [], history: [] };
-  return { boards, places, bans, isOwn };
+  const findBoard = boardFinder(all);
+  const families = all.filter((its) => isOwn(its) && isFamily(its.board));
+  const ordinary = all.filter((its) => isOwn(its) && !isFamily(its.board));
+  const places = await loadAllPlaces(member, ordinary, families, findBoard, position);
+  const played = [...new Set(places.ranks.map((rank) => rank.board))].map(findBoard).filter((its) => its.family);
+  const bans = isAdmin ? await loadBans(member, [...families, ...places.ranks], isOwn) : { standing: [], history: [] };
+  return { boards: [...ordinary, ...played], families, places, bans, isOwn };
 }
 
-async function loadBans(member, ranks, isOwn) {
+async function loadBans(member, likely, isOwn) {
   const standing = (await get(`v1/bans?member=${encodeURIComponent(member)}`)).bans.filter(isOwn);
-  const boards = new Set([...standing, ...ranks].map((its) => its.board));
+  const boards = new Set([...standing, ...likely].map((its) => its.board));
   boards.delete(null);
   const looked = [null, ...boards].slice(0, HISTORIES_MAX);
   const bans = await Promise.all(looked.map((board) => get(banPath(board, member))));
@@ -114,7 +117,7 @@ function Profile({ name, isAdmin, boardsOf, mayWrite }) {
     erased=${setErasure} isAdmin=${isAdmin} boardsOf=${boardsOf} mayWrite=${mayWrite} />`;
 }
 
-function Overview({ name, boards, places, bans, isOwn, profile, problem, change, erased, isAdmin, boardsOf, mayWrite }) {
+function Overview({ name, boards, families, places, bans, isOwn, profile, problem, change, erased, isAdmin, boardsOf, mayWrite }) {
   const { ranks } = places;
   const isRanked = ({ board }) => ranks.some((rank) => rank.board === board);
   const ranked = boards.filter(isRanked);
@@ -155,7 +158,7 @@ function Overview({ name, boards, places, bans, isOwn, profile, problem, change,
     ${isAdmin && html`<${Card} key="ban" title=${`Ban this ${noun}`}>
       ${isUnseen && html`<p role="alert"><span class="tag warning">warning</span> No rank, recent result or profile
         ${" "}was found for this ID. Check its spelling: a ban applies to exactly this ID.</p>`}
-      <${BanForm} name=${name} noun=${noun} boards=${boards} everywhere=${boardsOf === "*"} change=${change} />
+      <${BanForm} name=${name} noun=${noun} boards=${[...families, ...boards]} everywhere=${boardsOf === "*"} change=${change} />
     <//>`}
     ${isAdmin && boardsOf === "*" && html`<${Card} key="erase" title=${`Erase this ${noun}`}>
       <${Erasure} name=${name} noun=${noun} erased=${erased} /><//>`}
@@ -171,6 +174,9 @@ export function Standing({ ban, change }) {
     <${ProblemBox} problem=${lift.problem} />
   </article>`;
 }
+
+// The choices for a ban: a board, and its family if the caller's token covers all of that.
+export const withFamily = (board, caller) => [board, ...(coversFamily(caller, board.family) ? [{ board: board.family }] : [])];
 
 export function BanForm({ name, noun, boards, everywhere, change }) {
   const [merged, setMerged] = useState(null); // as of the last ban

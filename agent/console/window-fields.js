@@ -13,7 +13,7 @@ const ARROWS = [[false, "not kept"], [true, "since yesterday"]];
 const ZONE_OPTIONS = ZONES.map((zone) => [zone, zone]);
 
 // `stored` are the board's current windows. If `fixed`, their boundaries cannot be edited.
-export function WindowFields({ windows, stored, fixed, set }) {
+export function WindowFields({ windows, stored, fixed, ofFamily, set }) {
   const named = (list, name) => list.find((window) => window.name === name);
   // A window that was removed by mistake returns with all its options.
   const add = (name) => set([...windows, (!named(windows, name) && named(stored, name)) || { name }]);
@@ -21,11 +21,11 @@ export function WindowFields({ windows, stored, fixed, set }) {
   const additions = [
     ...names.filter((name) => !named(windows, name)).map((name) => [name, windowWords(name)]),
     ["season:", "season"],
-    ["last:", "sliding window"],
+    ...(ofFamily ? [] : [["last:", "sliding window"]]),
   ];
   return html`<fieldset>
     <legend>Time windows</legend>
-    ${windows.map((window, index) => html`<${Window} key=${index} window=${window}
+    ${windows.map((window, index) => html`<${Window} key=${index} window=${window} ofFamily=${ofFamily}
       ...${editing(windows, index, (rest = []) => set(rest))}
       disabled=${fixed && Boolean(named(stored, window.name))}
       makeDefault=${index > 0 && (() => set([window, ...windows.toSpliced(index, 1)]))} />`)}
@@ -45,7 +45,7 @@ export function withStoredBounds(window, stored) {
   return { ...window, zone, start, every, duration, ...(hasMoved && { end }) };
 }
 
-function Window({ window, change, remove, makeDefault, disabled }) {
+function Window({ window, change, remove, makeDefault, disabled, ofFamily }) {
   const { name, zone, week_start: weekday, reset_hour: hour, keep_yesterday: keeps, keep, ...others } = window;
   const { start, end, every, duration, ...notOfSeason } = others;
   const [kind] = name.split(":");
@@ -76,7 +76,7 @@ function Window({ window, change, remove, makeDefault, disabled }) {
         options=${ZONE_OPTIONS} disabled=${disabled && !onlyForArrows} set=${(value) => change({ zone: value })} />`}
       ${(hasDays || hour > 0 || (keeps && onlyForArrows)) && html`<${Choice} label="Reset hour" value=${hour ?? 0}
         options=${HOURS} disabled=${disabled && !onlyForArrows} set=${(value) => change({ reset_hour: value || undefined })} />`}
-      ${!["hour", "day"].includes(kind) && html`<${Choice} label="Rank changes" value=${Boolean(keeps)}
+      ${!["hour", "day"].includes(kind) && (keeps || !ofFamily) && html`<${Choice} label="Rank changes" value=${Boolean(keeps)}
         options=${ARROWS} set=${setKeeps} />`}
       ${kind === "week" && html`<${Choice} label="First day" value=${weekday ?? "monday"}
         options=${WEEKDAYS} disabled=${disabled} set=${(value) => change({ week_start: value })} />`}

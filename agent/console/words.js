@@ -36,6 +36,26 @@ export function boardLink(board, options = {}) {
 
 export const COUNTERS = "counters"; // the built-in board
 
+export const isFamily = (name) => name.endsWith("*");
+
+// What the names of a family's boards begin with.
+export const familyPrefix = (name) => name.slice(0, -1);
+
+// Whether the caller's token allows requests for a whole family. Only plain prefixes are recognized.
+export const coversFamily = ({ boards }, family) => boards.endsWith("*") && Boolean(family?.startsWith(familyPrefix(boards)));
+
+// Returns a function that finds a board by name. `boards` are in name order, so of the families
+// that match a name, the last is the most specific.
+export function boardFinder(boards) {
+  const byName = new Map(boards.map((its) => [its.board, its]));
+  const families = boards.filter((its) => isFamily(its.board));
+  return (name) => {
+    if (byName.has(name)) return byName.get(name);
+    const family = families.findLast((its) => name?.startsWith(familyPrefix(its.board)));
+    return family && { ...family, board: name, family: family.board };
+  };
+}
+
 // What a board's members are. Likes, visitors and trends are counted for items, not for players.
 export function nounOf({ board, definition: { rule, members } }) {
   if (board === COUNTERS) return "counter";
@@ -139,7 +159,7 @@ function groupingWords({ name, size, tiers }) {
   return size ? `${name} (divisions of ${number(size)}${inTiers})` : name;
 }
 
-export function definitionWords(definition) {
+export function definitionWords(definition, name = "") {
   const { rule, order, ties, columns, decimals, best_of: bestOf, add = {}, windows, bands, groups } = definition;
   let best = order === "low" ? "lower is better" : "higher is better";
   if (columns) best = `ranks follow ${columns.map(({ name }) => name).join(", then ")}`;
@@ -155,5 +175,6 @@ export function definitionWords(definition) {
   const entries = limits.length ? ` An entry adds ${limits.join(" and ")}.` : "";
   const rewards = (bands ? ` Bands: ${bands.map(bandWords).join(", ")}.` : "")
     + (groups ? ` Groups: ${groups.map(groupingWords).join(", ")}.` : "");
-  return `This board ${counts}; ${best}, and ${TIES[ties]}.${entries}${schedules.join("")}${deadlines.join("")}${rewards}`;
+  const subject = isFamily(name) ? "Each board of this family" : "This board";
+  return `${subject} ${counts}; ${best}, and ${TIES[ties]}.${entries}${schedules.join("")}${deadlines.join("")}${rewards}`;
 }
