@@ -5,15 +5,17 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 import pytest
-from tallyring import Malformed, UnknownBoard, UnknownWindow
+from tallyring import BoardRetired, UnknownWindow
 
 from cluster.testing.ring import Ring
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.payout_rig import Job, Review
 from tests.unit.documents import fences, page
 
-*RECIPES, COMMANDS = (block.body for block in fences(page("docs/guides/levels.md")))
-LEVELS = [f"level.ice.{level:03}" for level in range(105)]
+BLOCKS = [block.body for block in fences(page("docs/guides/levels.md"))]
+RECIPES = [body for body in BLOCKS if body.startswith("def ")]
+MOVE_COMMANDS, COMMANDS = (body for body in BLOCKS if body not in RECIPES)
+TRACKS = [f"ice.{number:03}" for number in range(105)]
 
 
 @pytest.fixture(scope="module")
@@ -32,9 +34,7 @@ def ring(request):
 @pytest.fixture(scope="module")
 def game(ring, guide):
     game = ring.client("eu", timeout_s=60)
-    guide.create_level(game, "iceberg", 1)
-    for level in range(len(LEVELS)):
-        guide.create_level(game, "ice", level)
+    guide.set_up(game)
     return game
 
 
@@ -42,34 +42,50 @@ def tallyring(ring, *arguments):
     return asyncio.run(Cli().says(*arguments, "--url", ring.url("eu")))
 
 
-def test_level_select(ring, game, guide):
-    expected = dict.fromkeys(LEVELS)
-    for number, board in enumerate(LEVELS[::13]):
-        for rival in range(number):
-            game.score(board, f"rival{rival}", rival)
-        written = game.score(board, "ann", 50 + number)
-        expected[board] = 50 + number, number + 1
+def test_my_records(ring, game, guide):
+    expected, totals = {}, {}
+    for number, track in enumerate(TRACKS):
+        rivals = number % 3
+        for rival in range(rivals):
+            game.score(f"track.{track}", f"rival{rival}", rival)
+        written = guide.report_lap(game, "ann", track, 50 + number, ring.now)
+        expected[f"track.{track}"] = 50 + number, rivals + 1
+        totals[f"track.{track}"] = rivals + 1
+    game.score("track.unplayed", "rival0", 1)
+    game.create("track.featured", rule="best", bands=[{"name": "winner", "top": 1}])
     ring.converge()
-    assert guide.level_select(game, "ann", "ice", after=written) == expected
+    assert guide.my_records(game, "ann", after=written) == expected
+    assert guide.played_tracks(game).items() >= (totals | {"track.unplayed": 1}).items()
     ring.advance(days=7)
     ring.converge()
-    assert guide.level_select(game, "ann", "ice", "week") == dict.fromkeys(LEVELS)
-    assert guide.level_select(game, "ann", "ice", "previous:week") == expected
-    game.score(LEVELS[0], "user", 40)
-    merged = game.merge_member("ann", into="user")
-    assert guide.level_select(game, "user", "ice", after=merged) == expected | {LEVELS[0]: (40, 1)}
-    assert guide.level_select(game, "ann", "ice", "previous:week") == expected
-    assert guide.level_select(game, "ann", "fire") == {}
+    assert guide.my_records(game, "ann", "week") == {}
+    assert guide.my_records(game, "ann", "previous:week") == expected
+    assert guide.my_records(game, "nobody") == {}
     with pytest.raises(UnknownWindow):
-        guide.level_select(game, "ann", "ice", "weekly")
-    with pytest.raises(Malformed, match="prefix"):
-        guide.level_select(game, "ann", "*")
+        guide.my_records(game, "ann", "weekly")
 
 
-@pytest.mark.usefixtures("game")
-def test_command_lists_all_pages_of_a_prefix(ring):
+def test_board_moves_into_the_family(ring, game, guide, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    game.create("track.dunes", rule="best", order="low", windows=["all", "week"])
+    game.score("track.dunes", "dee", 61_000, data={"ghost": "g1"})
+    game.score("track.dunes", "eli", 62_000)
+    ring.converge()
+    for command in MOVE_COMMANDS.splitlines():
+        tallyring(ring, *command.split()[1:])
+    ring.converge()
+    assert game.board("track.dunes").family == "track.*"
+    rows = [(row.member, row.score, row.data) for row in game.top("track.dunes")]
+    assert rows == [("dee", 61_000, {"ghost": "g1"}), ("eli", 62_000, None)]
+    assert guide.my_records(game, "eli") == {"track.dunes": (62_000, 2)}
+
+
+def test_command_lists_all_pages_of_a_prefix(ring, game):
+    boards = [f"level.{track}" for track in TRACKS]
+    for board in ("level.iceberg", *boards):
+        game.create(board, rule="best")
     words = tallyring(ring, "board", "list", "--prefix", "level.ice.").split()
-    assert [word for word in words if word.startswith("level")] == LEVELS
+    assert [word for word in words if word.startswith("level")] == boards
 
 
 async def review_and_pay_friday(url, folder):
@@ -91,7 +107,6 @@ def test_tournaments(ring, game, guide, tmp_path):
         game.add(f"cup.{name}", "guest", 3)
     game.merge_member("guest", into="bob")
     game.add("cup.friday", "eve", 900)
-    assert guide.tournaments(game) == ["cup.friday", "cup.winter"]
     ring.advance(days=9)  # beyond `keep`
     asyncio.run(review_and_pay_friday(ring.url("eu"), tmp_path))
     ring.advance(days=8)
@@ -100,28 +115,37 @@ def test_tournaments(ring, game, guide, tmp_path):
     assert (expired.window, expired.entry, running.entry.score) == (None, None, 3)
     for command in COMMANDS.splitlines():
         assert "cup.friday" in tallyring(ring, *command.split()[1:])
-    assert guide.tournaments(game) == ["cup.winter"]
+    assert [each.board for each in game.boards(prefix="cup.")] == ["cup.winter"]
 
 
 def test_retried_lap_stays_with_its_version_of_the_level(ring, game, guide):
     def laps():
         ring.converge()
-        rows = game.member_ranks("cy", prefix="track.canyon.").boards
-        return {row.board: row.entry.score for row in rows}
+        return {board: score for board, (score, _) in guide.my_records(game, "cy").items()}
 
-    old_lap = (game, "cy", "canyon", 1, 40_000, ring.now)
-    guide.publish_track(game, "canyon", 1)
+    old_lap = (game, "cy", "canyon.v1", 40_000, ring.now)
     guide.report_lap(*old_lap)
     ring.advance(minutes=1)
-    guide.publish_track(game, "canyon", 2)
-    guide.report_lap(game, "cy", "canyon", 2, 55_000, ring.now)
+    guide.report_lap(game, "cy", "canyon.v2", 55_000, ring.now)
     guide.report_lap(*old_lap)
-    assert laps() == {"track.canyon.v001": 40_000, "track.canyon.v002": 55_000}
-    game.ban("cy", board="track.canyon.v001")
-    tallyring(ring, "board", "retire", "track.canyon.v001", "--yes")
-    with pytest.raises(UnknownBoard):
+    assert laps() == {"track.canyon.v1": 40_000, "track.canyon.v2": 55_000}
+    guide.retire_track(game, "canyon.v1")
+    with pytest.raises(BoardRetired):
         guide.report_lap(*old_lap)
-    assert laps() == {"track.canyon.v002": 55_000}
+    assert laps() == {"track.canyon.v2": 55_000}
+    game.ban("cy", board="track.*")
+    guide.report_lap(game, "cy", "canyon.v3", 50_000, ring.now)
+    assert laps() == {}
+
+
+def test_retried_lap_counts_on_a_track_that_was_reset(ring, game, guide):
+    old_lap = (game, "flo", "reset", 40_000, ring.now)
+    guide.report_lap(*old_lap)
+    ring.advance(minutes=1)
+    game.request("POST", "/v1/boards/track.reset/reset")
+    ring.converge()
+    assert game.top("track.reset").total == 0
+    assert game.top("track.reset", after=guide.report_lap(*old_lap)).total == 1
 
 
 @pytest.mark.parametrize("commands", [["reset"], ["retire", "delete"]], ids=" ".join)
