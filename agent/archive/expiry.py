@@ -14,9 +14,17 @@ from contextlib import suppress
 
 import msgspec
 
-from agent.archive.objects import HOUR_MS, hour_folders, hour_name, hour_of, is_object, ring_folder
+from agent.archive.objects import (
+    HOUR_MS,
+    archived_boards,
+    board_folder,
+    hour_folders,
+    hour_name,
+    hour_of,
+    is_object,
+    ring_folder,
+)
 from agent.backups.bucket import Bucket
-from agent.crdt.space import BOARD_NAME
 from agent.limits import CLOCK_OFF_MS
 
 
@@ -34,7 +42,7 @@ def expire(bucket: Bucket, ring: str, now_ms: int, keep_ms: int) -> None:
     # An agent whose clock is far ahead must not expire everything.
     store_ms = max((each.written_ms for each in facts.values()), default=0)
     before_ms = min(now_ms, store_ms + CLOCK_OFF_MS) - keep_ms
-    boards = [*filter(BOARD_NAME.fullmatch, bucket.folders(ring_folder(ring)))]
+    boards = archived_boards(bucket, ring)
     hours = sorted(
         (hour_ms, prefix)
         for board in boards
@@ -48,7 +56,7 @@ def expire(bucket: Bucket, ring: str, now_ms: int, keep_ms: int) -> None:
     for _, prefix in hours:
         bucket.delete_concurrently([*filter(is_object, bucket.objects(prefix))])
     for board in boards:
-        bucket.delete_unfinished(f"{ring_folder(ring)}/{board}", before_ms)
+        bucket.delete_unfinished(board_folder(ring, board), before_ms)
 
 
 def expired_until_ms(bucket: Bucket, ring: str) -> int:

@@ -4,6 +4,9 @@
 
 No ring can be named `_archive`, so listing backups never lists these. An object is named after its
 segment of the spool, so a repeated upload replaces it with the same content.
+
+All boards of a family share one BOARD, such as `track._FAMILY`. Its `*` is replaced, because
+shells and query engines would read that as a pattern.
 """
 
 from __future__ import annotations
@@ -18,11 +21,14 @@ import msgspec
 import zstandard
 
 from agent.backups.bucket import Bucket
+from agent.crdt.space import DEFINED_NAME
 from agent.entry import Score, rfc3339
 from agent.errors import StoreError
+from agent.pairs import WILDCARD
 from agent.shards import shard_of
 
 HOUR_MS = 3_600_000
+_FAMILY_SUFFIX = "_FAMILY"
 _HOUR = re.compile(r"\d{4}-\d\d-\d\dT\d\d")
 _KEY = re.compile(r".+\.(\d+)-of-([1-9]\d*)\.[0-9a-f]{16}\.jsonl\.zst")
 
@@ -52,9 +58,20 @@ def ring_folder(ring: str) -> str:
     return f"_archive/{ring}"
 
 
+def board_folder(ring: str, board: str) -> str:
+    """The folder of a board or a family."""
+    return f"{ring_folder(ring)}/{board.replace(WILDCARD, _FAMILY_SUFFIX)}"
+
+
+def archived_boards(bucket: Bucket, ring: str) -> list[str]:
+    """The boards and families that have a folder."""
+    names = (name.replace(_FAMILY_SUFFIX, WILDCARD) for name in bucket.folders(ring_folder(ring)))
+    return [*filter(DEFINED_NAME.fullmatch, names)]
+
+
 def object_key(ring: str, board: str, hour_ms: int, agent: str, segment: str) -> str:
     """The key for a segment's results of one board and hour."""
-    return f"{ring_folder(ring)}/{board}/{hour_name(hour_ms)}/{agent}.{segment}.jsonl.zst"
+    return f"{board_folder(ring, board)}/{hour_name(hour_ms)}/{agent}.{segment}.jsonl.zst"
 
 
 def pack(results: Sequence[Result]) -> bytes:
@@ -65,7 +82,7 @@ def pack(results: Sequence[Result]) -> bytes:
 
 def hour_folders(bucket: Bucket, ring: str, board: str) -> Iterator[tuple[int, str]]:
     """The start and the folder of each hour with results, oldest first."""
-    folder = f"{ring_folder(ring)}/{board}"
+    folder = board_folder(ring, board)
     for name in bucket.folders(folder):
         if (hour_ms := hour_of(name)) is not None:
             yield hour_ms, f"{folder}/{name}"

@@ -12,9 +12,17 @@ import msgspec
 
 from agent.archive.coverage import Coverage, read_coverages
 from agent.archive.expiry import expired_until_ms, removal_times
-from agent.archive.objects import HOUR_MS, Result, hour_folders, may_contain, read_member
+from agent.archive.objects import (
+    HOUR_MS,
+    Result,
+    archived_boards,
+    hour_folders,
+    may_contain,
+    read_member,
+)
 from agent.backups.bucket import Bucket
 from agent.entry import rfc3339
+from agent.pairs import WILDCARD, is_family
 from agent.store.backup_format import Progress, no_progress
 
 DOWNLOADS = 8
@@ -43,11 +51,14 @@ class Search:
     to_ms: int
 
     def results(self, board: str, member: str, progress: Progress = no_progress) -> list[Result]:
-        """A member's results, oldest first. Of a keyed entry's retries, only the first is kept."""
+        """A member's results, oldest first. Of a keyed entry's retries, only the first is kept.
+
+        `board` may also be a family, or one of its boards.
+        """
         hours = [
             (bucket, folder)
             for bucket in self.buckets
-            for hour_ms, folder in hour_folders(bucket, self.ring, board)
+            for hour_ms, folder in self._hours(bucket, board)
             if self.from_ms - HOUR_MS < hour_ms <= self.to_ms
         ]
         by_key: dict[str, list[Result]] = {}  # one location may be a copy of another
@@ -59,12 +70,20 @@ class Search:
                 by_key.update((key, part) for key, part in zip(keys, parts, strict=True) if part)
         first, last = rfc3339(self.from_ms), rfc3339(self.to_ms)
         results = [it for part in by_key.values() for it in part if first <= it.accepted_at <= last]
+        results = [it for it in results if is_family(board) or it.board == board]
         results.sort(key=lambda it: (it.accepted_at, it.counted_at is not None))
         return [*_without_retries(results)]
 
     def has_board(self, board: str) -> bool:
-        """Whether the archive has any result of a board, in any period."""
-        return any(any(hour_folders(bucket, self.ring, board)) for bucket in self.buckets)
+        """Whether the archive has any result of a board or its family, in any period."""
+        return any(any(self._hours(bucket, board)) for bucket in self.buckets)
+
+    def _hours(self, bucket: Bucket, board: str) -> Iterator[tuple[int, str]]:
+        """The hours of a board, and of each family to which it may have belonged at the time."""
+        yield from hour_folders(bucket, self.ring, board)
+        for name in () if is_family(board) else archived_boards(bucket, self.ring):
+            if is_family(name) and board.startswith(name.removesuffix(WILDCARD)):
+                yield from hour_folders(bucket, self.ring, name)
 
     def expired_until_ms(self) -> int:
         """The time before which results were deleted, under whichever `archive.keep`."""
@@ -104,12 +123,12 @@ class Search:
 
 def _without_retries(results: Iterable[Result]) -> Iterator[Result]:
     """Omit what an agent recognized as a retry, and what another region would have."""
-    seen: dict[str, set[object]] = {}
+    seen: dict[tuple[str, str], set[object]] = {}
     for result in results:
         if result.key is None:
             yield result
             continue
-        identities, identity = seen.setdefault(result.key, set()), _identity(result)
+        identities, identity = seen.setdefault((result.board, result.key), set()), _identity(result)
         if identity not in identities and not (identities and result.counted_at):
             yield result
         identities.add(identity)

@@ -73,14 +73,15 @@ def archive() -> None:
 def find(api: Api, board: str, member: str, **options: Any) -> None:
     """List MEMBER's results on BOARD from all regions, each once.
 
-    Erased names are omitted. A warning names each period in which results may be missing.
+    BOARD may be a family. Erased names are omitted. A warning names each period in which results
+    may be missing.
     """
     import msgspec
 
-    from agent.crdt.space import BOARD_NAME
+    from agent.crdt.space import DEFINED_NAME
     from agent.entry import name_bytes
 
-    if not BOARD_NAME.fullmatch(board):
+    if not DEFINED_NAME.fullmatch(board):
         raise CommandError(f"BOARD: expected 1 to 64 characters from a-z 0-9 . _ -, got {board!r}")
     with _errors(), progress_bar() as progress:
         name_bytes(member, "MEMBER")
@@ -217,7 +218,8 @@ def _table(document: dict[str, Any]) -> Table | str:
         return f"{name} was erased, so its results are omitted."
     if not document["results"]:
         return f"{name} has no results on {board} from {document['from']} to {document['to']}."
-    table = Table("accepted", ">result", "key", "at", "agent", "token", "")
+    fields = ["board"] * board.endswith("*") + ["key", "at", "agent", "token"]
+    table = Table("accepted", ">result", *fields, "")
     for row in document["results"]:
         amount = row["score"] if row["add"] is None else row["add"]
         details = (
@@ -225,7 +227,7 @@ def _table(document: dict[str, Any]) -> Table | str:
             for field in ("actor", "present", "groups", "data", "counted_at")
             if row[field] is not None
         )
-        texts = (row[field] or "" for field in ("key", "at", "agent", "token"))
+        texts = (row[field] or "" for field in fields)
         result = "" if amount is None else to_text(amount)
         table.add_row(*map(safe, (row["accepted_at"], result, *texts, " ".join(details))))
     return table
