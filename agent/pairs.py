@@ -30,6 +30,11 @@ def is_family(board: str) -> bool:
     return board.endswith(WILDCARD)
 
 
+def shell_word(board: str) -> str:
+    """A board's name for a command that a message shows between single quotes."""
+    return f'"{board}"' if is_family(board) else board
+
+
 def pair_of(member: bytes, label: bytes) -> bytes:
     """The stored name of a subboard's member."""
     return member + b"\0" + label
@@ -48,6 +53,12 @@ def label_in(stored: bytes) -> bytes:
 def label_of(suffix: str, version: int) -> bytes:
     """The label of a subboard, from the part of its name that the wildcard matches."""
     return suffix.encode() + (b"%b%08x" % (VERSION_MARK, version) if version else b"")
+
+
+def generation_in(label: bytes) -> int:
+    """The generation of the subboard with a label; 0 if the label is corrupt."""
+    version = label.partition(VERSION_MARK)[2]
+    return int(version, 16) // 2 if re.fullmatch(rb"[0-9a-f]{8}", version) else 0
 
 
 def subboard_name(family: str, label: bytes) -> str:

@@ -13,7 +13,7 @@ from agent.boards.bans import ban_in, ban_of, board_in, history_of, window_in
 from agent.boards.erasures import is_of_item
 from agent.boards.windows.record_buckets import key_and_incarnation
 from agent.crdt import idempotency_record, profile, recent_keys, tier
-from agent.crdt.cell import Key, Row
+from agent.crdt.cell import Key, MemberKey, Row
 from agent.crdt.fingerprint import is_row
 from agent.crdt.group import GROUP_KINDS
 from agent.crdt.slot import TALLIED_KINDS, Kind, name_of
@@ -32,7 +32,7 @@ from agent.service.member_export.document import (
     ExportedTier,
     MemberData,
 )
-from agent.service.member_export.search import STEP_CELLS, erasure_of, unreadable
+from agent.service.member_export.search import STEP_CELLS, erasure_of, shown_space, unreadable
 from agent.service.member_export.windows import (
     REGISTER_KINDS,
     MemberWindow,
@@ -49,27 +49,30 @@ SCORE_KINDS = TALLIED_KINDS | REGISTER_KINDS | {Kind.OVERLAY, Kind.SLIDING, Kind
 
 
 class CellsSearch:
-    """Finds the member's spaces as an erasure does, and reads them in the order of their keys."""
+    """Finds the member's spaces as an erasure does, and reads them in the order of their keys.
+
+    A family's space counts once for each of the member's pairs in it.
+    """
 
     def __init__(self, services: Services, member: bytes) -> None:
         self._services = services
         self._member = member
         self._erasure = erasure_of(member)
-        self._spaces: list[bytes] | None = None
+        self._owners: list[MemberKey] | None = None
 
     async def step(self, after: Key, data: MemberData) -> Key | None:
         """See `Search`."""
         return await self._services.async_store.read(partial(self._read, after, data))
 
     def _read(self, after: Key, data: MemberData, snapshot: SqliteSnapshot) -> Key | None:
-        member, cells_read = self._member, 0
-        if self._spaces is None:
-            self._spaces = sorted(space for space, _ in snapshot.locate([member]))
-        first = bisect_left(self._spaces, after[0])
-        for number, space in enumerate(self._spaces[first : first + STEP_SPACES + 1]):
+        cells_read = 0
+        if self._owners is None:
+            self._owners = sorted(snapshot.locate([self._member]))
+        first = bisect_left(self._owners, after[:2])
+        for number, (space, member) in enumerate(self._owners[first : first + STEP_SPACES + 1]):
             if number == STEP_SPACES or cells_read >= STEP_CELLS:
                 return space, member, b""
-            slot = after[2] if space == after[0] else b""
+            slot = after[2] if (space, member) == after[:2] else b""
             page = snapshot.stored_after(space, (member, slot), (member, LAST_SLOT), STEP_CELLS)
             rows = [cell.row for cell in page if self._is_of_member(cell.row)]
             data.unreadable += [unreadable(row) for row in rows if not is_row(row)]
@@ -92,8 +95,8 @@ class CellsSearch:
         *,
         is_first_page: bool,
     ) -> None:
-        """Describe some cells of one space."""
-        space = rows[0].space
+        """Describe some cells of one space and stored name."""
+        space, member, _ = rows[0].key
         decoded = decode_space(space)
         if decoded is None:
             data.unreadable += map(unreadable, rows)
@@ -106,7 +109,7 @@ class CellsSearch:
         else:
             rule = known_rule(self._services, decoded)
             window = MemberWindow(
-                snapshot, space, self._member, decoded, rule or raw_rule(rows), is_raw=rule is None
+                snapshot, space, member, decoded, rule or raw_rule(rows), is_raw=rule is None
             )
             if is_first_page and any(row.slot[0] in SCORE_KINDS for row in rows):
                 data.scores.append(window.score())
@@ -125,20 +128,21 @@ class CellsSearch:
         elif kind in GROUP_KINDS:
             group = row.body.decode(errors="replace") or None
             data.groups.append(ExportedGroup(*window.place, name_of(row.slot), group))
-        elif kind == Kind.RECORD and (key := self._key(window.decoded.board, row)):
+        elif kind == Kind.RECORD and (key := self._key(window.decoded, row)):
             data.keys.append(key)
         elif kind == Kind.RECENT_KEYS:
-            data.keys += _fingerprinted_keys(window.decoded, row)
+            data.keys += _fingerprinted_keys(shown_space(window.decoded, row.member), row)
         elif kind not in SCORE_KINDS:
             data.unreadable.append(unreadable(row))
 
-    def _key(self, board: str, row: Row) -> ExportedKey | None:
+    def _key(self, space: Space, row: Row) -> ExportedKey | None:
         """Describe an idempotency record; None if it is unreadable."""
         record = idempotency_record.unpack(row.value)
         if record is None:
             return None
+        space = space._replace(generation=record.generation)
         rules = [
-            known_rule(self._services, Space(board, record.generation, effect.shape, effect.window))
+            known_rule(self._services, space._replace(shape=effect.shape, window=effect.window))
             for effect in record.effects
         ]
         known = next(filter(None, rules), None)  # all windows of a generation have one rule
@@ -148,8 +152,8 @@ class CellsSearch:
             for effect in record.effects
         }
         key, _ = key_and_incarnation(row.slot)
-        at = rfc3339(record.at_ms)
-        return ExportedKey(board, record.generation, key, at, amounts, raw=known is None)
+        at, shown = rfc3339(record.at_ms), shown_space(space, row.member)
+        return ExportedKey(shown.board, shown.generation, key, at, amounts, raw=known is None)
 
 
 def _fingerprinted_keys(space: Space, row: Row) -> list[ExportedKey]:

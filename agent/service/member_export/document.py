@@ -28,7 +28,8 @@ class ExportedScore(_InWindow):
     `raw` is true if the window was counted under a definition that the board no longer has. Its
     numbers are then as stored: without decimal point, negated for a `best` score where lower is
     better, and packed into one integer for columns and means. A `best` or `latest` score that was
-    corrected or imported is then null, and only its parts are known.
+    corrected or imported is then null, and only its parts are known. A board of a family has its
+    own `generation`, and also a `family_generation`.
     """
 
     score: Score | None
@@ -37,6 +38,7 @@ class ExportedScore(_InWindow):
     overridden_data: list[Any]
     parts: list[WriterPart]
     raw: bool
+    family_generation: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class ExportedResult(_InWindow):

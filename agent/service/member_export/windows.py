@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Literal, NamedTuple
 
+from msgspec import UNSET
+
 from agent.boards import definition as definitions
 from agent.boards.catalog import with_definition
 from agent.boards.definition import Definition
@@ -18,12 +20,14 @@ from agent.crdt.slot import Kind, name_of
 from agent.crdt.space import Space
 from agent.crdt.transfer import sliding_slot
 from agent.entry import rfc3339
-from agent.errors import NotFound
+from agent.errors import Malformed, NotFound
 from agent.limits import SCORE_MAX
+from agent.pairs import is_family
 from agent.service.answers import time_text
 from agent.service.boards.generations import last_state
 from agent.service.explain import CELLS_MAX, writer_part
 from agent.service.member_export.document import ExportedCorrection, ExportedResult, ExportedScore
+from agent.service.member_export.search import shown_space
 from agent.service.paging import PageCell
 from agent.service.results import result_answer
 from agent.service.services import Services
@@ -42,7 +46,7 @@ _CORRECTION_KINDS: dict[Action, Literal["set", "removed", "imported"]] = {
 
 def known_rule(services: Services, space: Space) -> ScoringRule | None:
     """The rule of a window; None unless the board's latest definition has the window's shape."""
-    with suppress(NotFound):
+    with suppress(NotFound, Malformed):  # the latter if a family has taken a deleted board's name
         board = last_state(services, space.board).board
         if space.generation != board.generation:
             content = definitions.DefinitionBody(board.definition, {}, first_ends=board.first_ends)
@@ -77,6 +81,7 @@ def plain_slot(row: Row) -> bytes:
 class MemberWindow(NamedTuple):
     """One member in one window.
 
+    member: as stored, which in a family is a pair.
     is_raw: whether `rule` is a `raw_rule`.
     """
 
@@ -90,7 +95,8 @@ class MemberWindow(NamedTuple):
     @property
     def place(self) -> tuple[str, int, str]:
         """The board, the generation and the window's ID."""
-        return self.decoded.board, self.decoded.generation, self.decoded.window
+        shown = shown_space(self.decoded, self.member)
+        return shown.board, shown.generation, shown.window
 
     def score(self) -> ExportedScore:
         """The score and its parts. Kept results and actors can be many, so they are not read."""
@@ -114,6 +120,7 @@ class MemberWindow(NamedTuple):
             overridden_data=_other_data(rows, counted_data),
             parts=[writer_part(state, part, rule.settings.entry_format) for part in parts],
             raw=self.is_raw,
+            family_generation=self.decoded.generation if is_family(self.decoded.board) else UNSET,
         )
 
     def _standing(self, rows: Sequence[Row]) -> Standing | None:
