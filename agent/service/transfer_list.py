@@ -14,6 +14,7 @@ import msgspec
 
 from agent.crdt.transfer import CREDIT, DEBIT, as_bucket, credit_slot, flags_of
 from agent.errors import Malformed
+from agent.pairs import is_family, label_in, member_of, subboard_name
 from agent.projection.expected import intact_after
 from agent.projection.name_scan import STEP_CELLS
 from agent.projection.policy import policy_of
@@ -25,12 +26,16 @@ from agent.store.snapshot import SqliteSnapshot
 
 
 class MemberTransfers(msgspec.Struct):
-    """A member's receipts in one window. A user has `received` those that its guest has `sent`."""
+    """A member's receipts in one window. A user has `received` those that its guest has `sent`.
+
+    Only a family's rows have `board`.
+    """
 
     member: str
     banned: bool
     sent: list[str]
     received: list[str]
+    board: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class TransferList(msgspec.Struct):
@@ -61,13 +66,29 @@ async def list_transfers(context: Context, request: ListTransfers) -> TransferLi
 
     Matching them shows which user has a guest's scores. Erased members are omitted.
     """
-    board = board_of(context.services, request.board)
-    prefix = prefix_of(board.name, generation_of(board, request.generation))
+    subboard, generation = (
+        context.services.state.catalog.subboard(request.board),
+        request.generation,
+    )
+    if subboard is not None:
+        subboard = subboard.in_generation(subboard.generation if generation is None else generation)
+    board = board_of(context.services, subboard.family if subboard else request.board)
+    prefix = prefix_of(board.name, generation_of(board, None if subboard else generation))
     first_space, first_member = _parse_cursor(request.cursor or ".")
 
     def read(snapshot: SqliteSnapshot) -> TransferList:
         policy = policy_of(snapshot.state)
         rows: list[MemberTransfers] = []
+
+        def add(stored: bytes, sent: list[str], received: list[str]) -> None:
+            label, name = label_in(stored), member_of(stored).decode(errors="replace")
+            row = MemberTransfers(name, policy.excludes(stored, board.scope), sent, received)
+            if is_family(request.board):
+                row.board = subboard_name(board.name, label)
+                if not policy.catalog.supersedes(board.name, stored):
+                    rows.append(row)
+            elif subboard is None or subboard.label == label:
+                rows.append(row)
 
         def steps() -> Iterator[str]:
             """Add to `rows`, and yield the cursor after each step. Cursors sort as text."""
@@ -79,9 +100,7 @@ async def list_transfers(context: Context, request: ListTransfers) -> TransferLi
                     for member, cells in members:
                         sent, received = _receipts(space, member, (s for s, _ in as_bucket(cells)))
                         if (sent or received) and not policy.erases(member, board.scope):
-                            name = member.decode(errors="replace")
-                            is_banned = policy.hides(member, board.scope)
-                            rows.append(MemberTransfers(name, is_banned, sent, received))
+                            add(member, sent, received)
                     yield f"{space.hex()}.{member.hex()}"
 
         steps_max = PAGE_CELLS_MAX // STEP_CELLS
@@ -102,13 +121,16 @@ def _parse_cursor(cursor: str) -> tuple[bytes, bytes]:
 
 
 def _receipts(space: bytes, member: bytes, slots: Iterable[bytes]) -> tuple[list[str], list[str]]:
-    """The credits that a member has sent and received, each as the hash that ends its slot."""
+    """The credits that a member has sent and received, each as the hash that ends its slot.
+
+    That hash is the same on all boards of a family, so a pair's label is appended.
+    """
     sent: list[str] = []
     received: list[str] = []
     for slot in slots:
         flags = flags_of(slot)
         if flags & DEBIT:
-            sent.append(credit_slot(space, member, slot)[-8:].hex())
+            sent.append((credit_slot(space, member_of(member), slot)[-8:] + label_in(member)).hex())
         elif flags & CREDIT:
-            received.append(slot[-8:].hex())
+            received.append((slot[-8:] + label_in(member)).hex())
     return sent, received

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from agent.limits import SCORE_MAX
+from agent.pairs import shell_word
 from cluster.commands.board.band_option import BAND_OPTION, add_bands
 from cluster.commands.board.corrections import remove_score, set_score
 from cluster.commands.board.delete import delete
@@ -217,10 +218,20 @@ def _rate(text: str) -> dict[str, int]:
 
 
 @board.command("list", epilog="Example: tallyring board list --prefix level.")
+@click.argument("family", required=False)
 @click.option("--prefix", help="List only boards whose names start with this text.")
+@click.option("--window", help="With FAMILY: window name or ID. Default: its first window.")
+@click.option("--after", "cursor", help="With FAMILY: start the page after this board.")
+@click.option("--limit", type=click.IntRange(1, 1000), help="With FAMILY: page size.")
 @api_options
-def list_boards(api: Api, prefix: str | None) -> None:
-    """List active boards."""
+def list_boards(api: Api, family: str | None, prefix: str | None, **paging: Any) -> None:
+    """List active boards and families, or the boards of a FAMILY such as 'track.*' with scores."""
+    if family is not None:
+        page = api.get(f"/v1/boards/{segment(family)}/boards", prefix=prefix, **paging)
+        api.show(page, lambda: _family_boards(page))
+        return
+    if any(paging.values()):
+        raise click.UsageError("--window, --after and --limit require FAMILY")
     boards: list[dict[str, Any]] = []
     while True:
         answer = api.get("/v1/boards", offset=len(boards) or None, prefix=prefix)
@@ -524,6 +535,14 @@ def _member_count(api: Api, path: str) -> int:
         return 0
 
 
+def _family_boards(page: dict[str, Any]) -> Table:
+    more = f"; next page: --after {page['next']}" if page["next"] else ""
+    table = Table("board", ">members", title=f"{page['board']}, {page['window']}{more}")
+    for each in page["boards"]:
+        table.add_row(each["board"], f"{each['total']:,}")
+    return table
+
+
 def _boards(boards: list[dict[str, Any]]) -> Table:
     made = Table("board", "rule", "windows", "ties", "scores", ">generation")
     for one in boards:
@@ -560,7 +579,9 @@ def _one(answer: dict[str, Any]) -> Table:
     for name, value in answer["definition"].items():
         if name != "windows":
             made.add_row(name, value if isinstance(value, str) else json.dumps(value))
-    for name in ("score", "generation", "version", "written_by"):
+    for name in ("score", "family", "retired", "generation", "version", "written_by"):
+        if name not in answer:
+            continue
         made.add_row(f"effective {name}" if name == "score" else name, json.dumps(answer[name]))
     for defined, now in zip(answer["definition"]["windows"], answer["windows"], strict=True):
         made.add_row(f"window {defined['name']}", _window_text(defined, now))
@@ -569,7 +590,7 @@ def _one(answer: dict[str, Any]) -> Table:
             f"overruled: by {lost['agent']}",
             f"generation {lost['generation']}, version {lost['version']},"
             f" {plural(lost['members'], 'member')};"
-            f" 'tallyring board overruled {answer['board']} {lost['agent']}' shows them;"
+            f" 'tallyring board overruled {shell_word(answer['board'])} {lost['agent']}' shows them;"
             f" {json.dumps(lost['definition'])}",
         )
     return made

@@ -67,7 +67,7 @@ def set_score(
 @KEY
 @api_options
 def remove_score(api: Api, board: str, member: str, **query: str | None) -> None:
-    """Remove MEMBER's score from BOARD in every region.
+    """Remove MEMBER's score from BOARD in every region; on a family, from each of its boards.
 
     Later entries count again; use 'tallyring ban' to keep a member hidden.
     """
@@ -87,8 +87,12 @@ def revision_advice(board: str, window: str) -> str:
 
 def _summary(answer: dict[str, Any]) -> str:
     title = f"{safe(answer['member'])} on {answer['board']}:"
+    if answer.get("boards") == []:
+        return f"{title} no score on any of its boards"
     if not answer["changed"]:
         return f"{title} unchanged; this correction or a later one was already applied"
+    if "boards" in answer:
+        return f"{title} removed from {', '.join(answer['boards'])}"
     lines = [title]
     for window, score in answer["score"].items():
         scores = (answer["previous"][window], score)

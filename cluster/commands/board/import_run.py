@@ -15,9 +15,11 @@ from typing import Any
 import click
 import msgspec
 
-from agent.boards.definition import COUNTERS, Definition
+from agent.boards.definition import Definition
 from agent.entry import Score
+from agent.pairs import is_family
 from cluster.commands.common.api import Api, segment
+from cluster.commands.common.families import check_not_expanded, row_name
 from cluster.commands.common.terminal import (
     CommandError,
     Progress,
@@ -75,7 +77,11 @@ def run_import(  # noqa: PLR0913 -- one per option
     in_redis = [key is not None for _, key in locations]
     selection = Selection(bool(redis_pattern), skip_invalid, sum(in_redis), options.incomplete)
     _check_usage(in_redis, window, options, skip_invalid=skip_invalid)
-    definition = msgspec.convert(api.get(f"/v1/boards/{segment(board)}")["definition"], Definition)
+    described = api.get(f"/v1/boards/{segment(board)}")
+    check_not_expanded(described)
+    definition = msgspec.convert(described["definition"], Definition)
+    if any(in_redis) and is_family(board):
+        raise CommandError(f"{board!r} is a family; import each Redis key into one of its boards")
     if any(in_redis) and definition.entry_format.columns:
         raise CommandError(f"board {board!r} has columns, but Redis has one score per member")
     try:
@@ -176,7 +182,7 @@ class _Command:
             results=options.results,
             rounding=options.rounding,
             past=options.past,
-            counters=self.target.board == COUNTERS,
+            board=self.target.board,
             prefixes=sources.prefixes,
         )
         options.check_board(validator)
@@ -296,7 +302,10 @@ def _report(summary: Summary, options: FileOptions) -> str:
     if closed:
         lines.append("With --past, rows also count in closed windows without final standings.")
     if summary.largest:
-        sums = (f"{each['member']!r:.60} {_shown(each['score'])}" for each in summary.largest)
+        sums = (
+            f"{row_name(each['member'], each.get('board'))!r:.60} {_shown(each['score'])}"
+            for each in summary.largest
+        )
         lines.append(f"Largest totals of these rows: {safe(', '.join(sums))}")
     return "\n".join([*lines, "Nothing was changed."] if summary.dry_run else lines)
 

@@ -54,6 +54,10 @@ def unban(api: Api, member: str, board: str | None, reason: str | None) -> None:
     still hides the member.
     """
     answer = api.send("DELETE", _path(board, member), None, {"reason": reason})
+    if answer["hidden"] and board and not api.get(_path(None, member))["banned"]:
+        hint = f"'tallyring bans --board {board}' lists the bans that apply"
+        text = f"{safe(member)}: still hidden by its ban on the whole family"
+        raise CommandError(text, hint, answer)
     if answer["hidden"]:
         raise CommandError(
             f"{safe(member)}: still hidden by its ban on all boards",

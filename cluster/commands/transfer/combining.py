@@ -53,7 +53,7 @@ class Combiner:
             else pair[0] + sign * pair[1]
         )
         try:
-            return self._totals.stored_score(first.member, total)
+            return self._totals.stored_value(total)
         except Refused as error:
             raise InputError(f"the sum for {first.member!r:.60}: {error.detail}") from None
 

@@ -12,8 +12,9 @@ import click
 from agent.boards.definition import Definition
 from agent.boards.groupings import find_grouping
 from agent.errors import Malformed
+from agent.pairs import is_family
 from cluster.commands.common.terminal import CommandError
-from cluster.commands.transfer.validation import Validator
+from cluster.commands.transfer.validation import BOARD, Validator
 from cluster.tables.fields import Field
 from cluster.tables.records import NULLS
 from cluster.tables.table import Conventions
@@ -170,6 +171,8 @@ class FileOptions:
             fields["member"] = Field(headers, option="--member-column")
             if not self.columns:
                 fields[ERASED] = Field(("erased",), required=False, is_hint=True)
+        if is_family(validator.board):
+            fields[BOARD] = Field(("board.1" if "board" in validator.format.names else "board",))
         if not self.count_rows and not self.columns:
             fields |= self._score_fields(validator)
         if self.columns != "dates":
@@ -178,7 +181,7 @@ class FileOptions:
             is_required = self.is_dated or bool(self.at_column)
             fields["at"] = Field(headers, is_required, "--at-column", (*NULLS, "null"))
         has_gains = self.is_dated and validator.rule.has_amounts  # whose ranks may be of totals
-        if not (self.no_ranks or self.columns or has_gains):
+        if not (self.no_ranks or self.columns or has_gains or is_family(validator.board)):
             fields[PLACE] = _PLACE_FIELD
         if self.id_column:
             fields["key"] = Field((self.id_column,))
@@ -187,6 +190,8 @@ class FileOptions:
             fields["data"] = Field((header,), is_named, nulls=NULLS, keeps_empty=not is_named)
         if not self.no_groups:
             fields |= self._group_fields(validator.definition)
+        if not (self.columns or any(field.matches(["board"]) for field in fields.values())):
+            fields.setdefault(BOARD, Field(("board",), required=False, is_hint=True))
         return fields
 
     def _headers(self, chosen: str | None, field: str, validator: Validator) -> tuple[str, ...]:

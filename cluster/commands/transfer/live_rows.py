@@ -9,6 +9,7 @@ from typing import Any
 
 from agent.boards.bands import Band, band_of
 from agent.limits import PAGE_MEMBERS_MAX
+from agent.pairs import is_family
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, say
@@ -19,7 +20,8 @@ Row = dict[str, Any]
 def window_pages(api: Api, board: str, window: str, generation: int | None = None) -> Iterator[Row]:
     """Pages of `scores`, or of ranked `entries` while a shard is down.
 
-    `generation` names one that is no longer in use, and so has no ranks to fall back on.
+    `generation` names one that is no longer in use, and so has no ranks to fall back on. Nor has a
+    whole family.
     """
 
     def read(route: str, window: str, cursor: str | None = None) -> Row:
@@ -29,7 +31,7 @@ def window_pages(api: Api, board: str, window: str, generation: int | None = Non
     try:
         page = read(route := "scores", window)
     except CommandError as error:
-        if generation is not None or error.document.get("code") != "busy":
+        if generation is not None or is_family(board) or error.document.get("code") != "busy":
             raise
         say(f"warning: {error.message}; reading the ranks from Redis instead", err=True)
         page = read(route := "entries", window)

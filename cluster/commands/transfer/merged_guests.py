@@ -2,6 +2,8 @@
 
 A merge moves scores only in open windows, so a closed day still lists the guest. A copy adds up its
 running windows from the days, and would rank the guest again.
+
+Guests and users are known by their `row_name`, so each board of a family is treated separately.
 """
 
 from __future__ import annotations
@@ -12,11 +14,16 @@ from collections.abc import Iterable, Iterator
 from agent.boards.definition import Definition
 from agent.boards.windows.spec import all_series
 from cluster.commands.common.api import Api, segment
+from cluster.commands.common.families import member_and_board, row_name
 from cluster.commands.common.terminal import CommandError, plural
 from cluster.commands.transfer.live_rows import Row, stored_rows
 
 KEEP_GUESTS = "pass --keep-guests to export each window as it is ranked"
 CAUSES_SHOWN = 10
+
+
+def _name(row: Row) -> str:
+    return row_name(row["member"], row.get("board"))
 
 
 class MergedGuests:
@@ -37,11 +44,11 @@ class MergedGuests:
         senders: dict[str, str] = {}
         holders = defaultdict[str, set[str]](set)
         for row in self._transfers():
-            senders |= dict.fromkeys(row["sent"], row["member"])
+            senders |= dict.fromkeys(row["sent"], _name(row))
             for receipt in row["received"]:
-                holders[receipt].add(row["member"])
+                holders[receipt].add(_name(row))
             if row["banned"]:
-                self._banned.add(row["member"])
+                self._banned.add(_name(row))
         receivers: dict[str, set[str]] = {}
         for receipt, guest in senders.items():
             receivers.setdefault(guest, set()).update(holders[receipt])
@@ -80,19 +87,20 @@ class MergedGuests:
         """One window's rows, with one row for each user and all of its guests."""
         accounts = defaultdict[str, list[Row]](list)
         for row in rows:
-            if row["member"] not in self._merged:
+            if _name(row) not in self._merged:
                 yield row
-            elif (user := self._user_of(row["member"])) and user not in self._banned:
+            elif (user := self._user_of(_name(row))) and user not in self._banned:
                 accounts[user].append(row)
         for user, parts in accounts.items():
-            parts.sort(key=lambda row: row["member"] == user)  # its own groups win
+            parts.sort(key=lambda row: _name(row) == user)  # its own groups win
             row = self._combined(parts)
             if self._definition.rule == "latest":
                 self._newest[user] = row
             groups = dict(row.get("groups", {}))
             for part in parts:
                 groups |= {name: it for name, it in part.get("groups", {}).items() if it}
-            yield row | {"member": user, "groups": groups}
+            names = member_and_board(user) if "board" in row else {"member": user}
+            yield row | names | {"groups": groups}
 
     def _combined(self, rows: list[Row]) -> Row:
         definition = self._definition
@@ -117,16 +125,16 @@ class MergedGuests:
         windows = [each for each in self._definition.windows if each.name not in ended]
         for window in windows if self._users else ():
             for row in stored_rows(self._api, self._board, window.name, self._generation):
-                member = row["member"]
+                member = _name(row)
                 if member in self._users:
                     self._causes[member] = (
                         f"it still has a score in {window.name}, so repeat its merge into"
                         f" {self._users[member]!r}"
                     )
                 newest = self._newest.get(member, row)
-                if newest["member"] != member and newest["score"] != row["score"]:
+                if _name(newest) != member and newest["score"] != row["score"]:
                     self._causes.setdefault(
-                        newest["member"],
+                        _name(newest),
                         f"its score is the latest, but {member!r} kept another in {window.name}",
                     )
         if self._causes:

@@ -18,6 +18,7 @@ from agent.boards.windows.series import Calendar, Series, Window
 from agent.boards.windows.spec import all_series
 from agent.boards.windows.zones import DAY_MS
 from agent.entry import rfc3339
+from agent.pairs import is_family
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError, Progress, say
@@ -59,7 +60,9 @@ def export_past(
     definition = msgspec.convert(described["definition"], Definition)
     series = _series(board, definition, name)
     generation = described["generation"] if generation is None else generation
-    windows = _retained(api, board, series, described["generation"], generation)
+    # All generations of a family's board share the windows of the family.
+    latest = generation if "family" in described else described["generation"]
+    windows = _retained(api, board, series, latest, generation)
     grouped = _group_columns(described, generation)
     summary = PastExported(board, series.name)
     guests = None
@@ -80,7 +83,8 @@ def export_past(
                 summary.last = window.id
 
     columns = dict.fromkeys(column.name for column in definition.columns or ())
-    header = {"date": None, "member": None, "score": columns, "scored_at": None}
+    header: dict[str, Any] = {"board": None} if is_family(board) else {}
+    header |= {"date": None, "member": None, "score": columns, "scored_at": None}
     if definition.scoring.register is not None:
         header["data"] = None
     if grouped.groups:

@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 
 from agent.boards.windows.zones import DAY_MS
 from agent.limits import BATCH_ENTRIES_MAX
+from agent.pairs import shell_word
 from cluster.commands.common.terminal import CommandError, plural, typed
 from cluster.commands.transfer.importing import SUM_OR_COPIES, SUM_OR_PAGES, Import, Summary
 from cluster.commands.transfer.spool import Row, Spool
@@ -157,7 +158,7 @@ class PastImport(Import):
                 "they were older than its `keep`, and have expired permanently; only a new or reset"
                 f" board with {option} can take them"
             )
-        command = f"{typed('tallyring')} board update {self.board} {option}"
+        command = f"{typed('tallyring')} board update {shell_word(self.board)} {option}"
         return f"they are older than its `keep`; to keep them, first run '{command}'"
 
 

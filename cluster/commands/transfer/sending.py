@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from agent.pairs import is_family
 from cluster.commands.common.api import Api, segment
 from cluster.commands.common.http import with_retries
 from cluster.commands.common.terminal import CommandError
@@ -33,7 +34,8 @@ def pipelined(
 
 def wait_for_ranks(api: Api, board: str, window: str | None, positions: Iterable[str]) -> None:
     """Let the next command see these writes. They are durable even if Redis is down."""
-    read = partial(api.get, f"/v1/boards/{segment(board)}/entries", window=window, limit=1)
+    route = "boards" if is_family(board) else "entries"
+    read = partial(api.get, f"/v1/boards/{segment(board)}/{route}", window=window, limit=1)
     with suppress(CommandError):
         for position in positions:
             with_retries(partial(read, after=position))

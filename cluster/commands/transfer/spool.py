@@ -18,6 +18,7 @@ MINUTE_MS = 60_000
 class Row(NamedTuple):
     """A score or result. `score` is the stored integer, `data` and `groups` are JSON.
 
+    In an import into a family, `member` is the `row_name`, which includes the board.
     `line` is 0 for Redis, and `source` is the index of the row's source.
     `read_ms` is `at_ms` before a date was moved into its windows, and `named_data` is `data` if
     `--data-column` selected it. They identify a result, and are what version 0.2.0 stored.

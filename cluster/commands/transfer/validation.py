@@ -5,15 +5,18 @@ from __future__ import annotations
 import math
 from decimal import ROUND_HALF_UP, Decimal
 
-from agent.boards.definition import Definition
+from agent.boards.definition import COUNTERS, Definition
+from agent.crdt.space import BOARD_NAME
 from agent.entry import Score, check_in_path, name_bytes
 from agent.errors import Malformed
 from agent.limits import SCORE_MAX
+from agent.pairs import WILDCARD
 
 # Drift is the error that repeated additions of doubles, such as ZINCRBY 0.1, accumulate. It grows
 # with the score, between these fractions of the board's last decimal place.
 DRIFT_RELATIVE = 1e-9
 DRIFT_UNITS_MIN, DRIFT_UNITS_MAX = 1e-6, 5e-4
+BOARD = "~board"  # the field of a row's board; no score column can have this name
 
 
 class NeedsRounding(Malformed):
@@ -34,10 +37,11 @@ class Validator:
         results: bool,
         rounding: bool,
         past: bool = False,
-        counters: bool = False,
+        board: str = "",
         prefixes: tuple[str, str] = ("", ""),
     ) -> None:
-        self.is_for_counters = counters
+        self.board = board
+        self.is_for_counters = board == COUNTERS
         self.prefixes = prefixes
         self.rule = definition.rule_type
         self._increments = results and self.rule.has_amounts
@@ -60,9 +64,20 @@ class Validator:
             raise Malformed(f"{name!r:.60} lacks the --strip-prefix {old!r}", field="member")
         return new + name[len(old) :]
 
+    def check_in_family(self, board: str) -> None:
+        """Raise Refused unless a row's board matches the family that is imported into."""
+        if not (
+            BOARD_NAME.fullmatch(board) and board.startswith(self.board.removesuffix(WILDCARD))
+        ):
+            raise Malformed(f"{board!r:.80} is not a board of {self.board!r}", field=BOARD)
+
     def stored_score(self, member: str, score: Score) -> int:
         """Return the score as the board stores it, or raise Refused."""
         check_in_path(name_bytes(member), "member")
+        return self.stored_value(score)
+
+    def stored_value(self, score: Score) -> int:
+        """As `stored_score`, for a member that was checked before."""
         if isinstance(score, dict):
             score = {name: self._fitted(name, number) for name, number in score.items()}
         else:

@@ -10,6 +10,7 @@ from agent.boards.rules.base import ScoringRule
 from agent.boards.rules.history import Cells, with_history_of
 from agent.boards.score_text import to_text
 from agent.entry import Score
+from agent.pairs import is_family, label_in, member_of, subboard_name
 from cluster.commands.board.rewind.job import RewindJob
 from cluster.commands.board.rewind.states import LiveState, by_slot
 from cluster.commands.board.rewind.windows import was_open
@@ -24,20 +25,21 @@ FIELDS = ("window", "state", "member", "score_at_from", "score_at_to")
 def write_affected(job: RewindJob, rule: ScoringRule, output: Path, progress: Progress) -> None:
     """Write CSV or JSON Lines, by the file's suffix. A missing score is empty or null."""
     is_csv = output.suffix.lower() == ".csv"
+    fields = [*FIELDS[:2], *["board"] * is_family(job.board), *FIELDS[2:]]
     with output.open("w", encoding="utf-8-sig" if is_csv else "utf-8", newline="") as file:
-        file.write(csv_line([*FIELDS]) if is_csv else "")
-        for row in _rows(job, rule, progress):
+        file.write(csv_line(fields) if is_csv else "")
+        for names, scores in _rows(job, rule, progress):
             if is_csv:
-                scores = ("" if score is None else to_text(score) for score in row[3:])
-                file.write(csv_line([*map(escape, row[:3]), *scores]))
+                texts = ("" if score is None else to_text(score) for score in scores)
+                file.write(csv_line([*map(escape, names), *texts]))
             else:
-                record = dict(zip(FIELDS, row, strict=True))
+                record = dict(zip(fields, (*names, *scores), strict=True))
                 file.write(json.dumps(record, ensure_ascii=False) + "\n")
 
 
 def _rows(
     job: RewindJob, rule: ScoringRule, progress: Progress
-) -> Iterator[tuple[str, str, str, Score | None, Score | None]]:
+) -> Iterator[tuple[list[str], list[Score | None]]]:
     def score_of(cells: Cells) -> Score | None:
         standing = rule.standing_of(cells.items())
         return None if standing is None else rule.format.show(standing.score)
@@ -57,12 +59,13 @@ def _rows(
             at_end = by_slot(later)
             before, after = score_of(with_history_of(by_slot(earlier), at_end)), score_of(at_end)
             if before != after and (end is live or stored == name or not _is_erased(job.api, name)):
-                yield window, each["state"], name.decode(), before, after
+                board = [subboard_name(job.board, label_in(name))] if is_family(job.board) else []
+                yield [window, each["state"], *board, member_of(name).decode()], [before, after]
 
 
 def _is_erased(api: Api, name: bytes) -> bool:
     try:
-        with_retries(lambda: api.get(f"/v1/members/{segment(name.decode())}"))
+        with_retries(lambda: api.get(f"/v1/members/{segment(member_of(name).decode())}"))
     except CommandError as error:
         if error.document.get("code") != "not_erased":
             raise

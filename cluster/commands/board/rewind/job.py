@@ -14,6 +14,7 @@ import msgspec
 from agent.boards.rules.rewind import was_merged
 from agent.entry import rfc3339
 from agent.limits import REWIND_MEMBERS_MAX
+from agent.pairs import member_of
 from agent.shards import shard_of
 from cluster.commands.board.rewind.states import BackupState, Cell, LiveState, by_slot
 from cluster.commands.board.rewind.windows import (
@@ -179,7 +180,7 @@ class RewindJob:
                 counts.update(response["counts"])
                 for name, earlier, later in batch.changes:
                     if was_merged(by_slot(earlier), by_slot(later)):
-                        guests.add(name)
+                        guests.add(member_of(name))
                 largest = nlargest(CHANGES_SHOWN, largest + response["largest"], itemgetter("size"))
                 positions[batch.shard] = response["position"]
         except CommandError as error:

@@ -8,6 +8,7 @@ from typing import Any
 from agent.boards.score_text import to_text
 from cluster.commands.board.corrections import revision_advice
 from cluster.commands.board.rewind.job import Summary, WindowSummary
+from cluster.commands.common.families import row_name
 from cluster.commands.common.terminal import plural, safe
 
 LABELS = {
@@ -71,4 +72,5 @@ def _window_lines(window: WindowSummary, *, dry_run: bool) -> Iterator[str]:
     for change in window.largest:
         scores = (change["previous"], change["score"])
         texts = ("no score" if score is None else to_text(score) for score in scores)
-        yield f"    {safe(change['member'])}: {' -> '.join(texts)}"
+        name = row_name(change["member"], change.get("board"))
+        yield f"    {safe(name)}: {' -> '.join(texts)}"

@@ -11,6 +11,8 @@ from datetime import UTC
 from agent.boards.groupings import value_bytes
 from agent.entry import key_bytes
 from agent.errors import Refused
+from agent.pairs import is_family
+from cluster.commands.common.families import row_name
 from cluster.commands.transfer.file_options import ERASED, UNREAD_TIME, FileOptions
 from cluster.commands.transfer.reshaping.places import Places
 from cluster.commands.transfer.reshaping.stage import Reading
@@ -18,7 +20,7 @@ from cluster.commands.transfer.reshaping.times import TimeColumn
 from cluster.commands.transfer.reshaping.unread_groups import unread_groups
 from cluster.commands.transfer.sources import describe
 from cluster.commands.transfer.spool import Row
-from cluster.commands.transfer.validation import NeedsRounding, Validator
+from cluster.commands.transfer.validation import BOARD, NeedsRounding, Validator
 from cluster.tables.errors import InputError
 from cluster.tables.records import Record
 from cluster.tables.table import Table
@@ -59,6 +61,7 @@ class RowReader:
         keeps_results = validator.results and not validator.adds_results
         self._keeps_data = keeps_results or validator.rule.best_wins or validator.rule.last_wins
         self._has_unstored_data = False
+        self._boards: set[str] = set()  # in a file for a single board; the first two, and that one
 
     def readings(self, source: int) -> Iterator[Reading]:
         """Yield each record that has a score. Raises InputError if reading cannot continue."""
@@ -77,6 +80,9 @@ class RowReader:
         """Yield the problems of whole columns, once all records are read."""
         options, records = self._options, self._table.records
         yield from self._times.problems()
+        if len(self._boards) > 1 and (records.is_export or self._validator.board in self._boards):
+            remedy = "import it into their family, or keep only the rows of one"
+            yield InputError(f"{records.name}: has rows of several boards; {remedy}")
         if not records.is_export:  # which may be edited, or copied to a board with another order
             yield from self._places.problems(records.name)
         if not (options.no_groups or options.group_column or options.columns == "members"):
@@ -130,6 +136,14 @@ class RowReader:
         stored = validator.stored_score(
             member, numbers if validator.format.columns else numbers["score"]
         )
+        if is_family(validator.board):
+            board = table.text(record, BOARD)
+            validator.check_in_family(board)
+            member = row_name(member, board)
+        elif BOARD in record.values:
+            board = str(record.values[BOARD])
+            if len(self._boards) < 2 or board == validator.board:
+                self._boards.add(board)
         at_ms = calendar_ms = read_ms = None
         if self._is_dated or "at" in record.values:
             at_ms, calendar_ms, read_ms = self._times.read(record)
