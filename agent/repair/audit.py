@@ -27,6 +27,7 @@ from agent.entry import Numbers, Whole
 from agent.errors import ExchangeRefused, TallyringError, Unavailable, words_of
 from agent.gossip.peer_connection import PeerConnection
 from agent.gossip.peers import Peers
+from agent.pairs import is_family, subboard_name
 from agent.projection.profiles import PROFILES
 from agent.projection.projector import Projector
 from agent.ranks.client import RankClient
@@ -143,6 +144,10 @@ class Report:
         self.found += 1
         self.mended += difference.mended
         if len(self.listed) < self.options.limit:
+            member, _, label = difference.member.partition("\0")
+            if label and is_family(difference.board):
+                board = subboard_name(difference.board, label.encode())
+                difference = replace(difference, board=board, member=member)
             self.listed.append((difference, names))
 
     def differences(self, erased: Erasures) -> list[AuditDifference]:

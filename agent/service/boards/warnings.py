@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from agent.boards.catalog import Board, Catalog
 from agent.entry import rfc3339
+from agent.pairs import shell_word
 from agent.retention.former_seasons import former_seasons
 from agent.retention.list_expiry import all_retentions, retentions_of
 from agent.service.boards.score_limits import coarser_tie_warnings
@@ -57,7 +58,9 @@ def _unlimited_warnings(services: Services, before: Board, after: Board) -> list
     ]
     remedy = "they are deleted only while the definition has that window"
     if after.retired or after.generation != before.generation:
-        command = f"tallyring board delete {before.name} --generation {before.generation}"
+        command = (
+            f"tallyring board delete {shell_word(before.name)} --generation {before.generation}"
+        )
         remedy = f"delete them with '{command}'"
     text = f"keep_finals no longer applies to the existing final standings of {', '.join(names)}"
     return [f"{text}; {remedy}"] if names else []

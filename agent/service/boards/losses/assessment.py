@@ -14,6 +14,7 @@ from msgspec import UNSET, UnsetType
 
 from agent.boards.catalog import Board
 from agent.boards.rules.registry import RULES
+from agent.pairs import shell_word
 from agent.replica.board_changes import BoardChange, Define, Reset
 from agent.service.boards.losses.inventory import Inventory, StoredSeries, WindowIds, by_series
 from agent.service.boards.losses.options import option_losses, removed_tiers, tier_losses
@@ -206,7 +207,7 @@ def _advice(board: Board, items: list[Loss]) -> Iterator[str]:
         each for each in items if each.generation == board.generation and each.effect != "shortened"
     ]
     names = {each.name for each in current if each.kind == "scores"}
-    export = f"tallyring board export {board.name}"
+    export = f"tallyring board export {shell_word(board.name)}"
     if RULES[board.definition.rule].adjustable:
         for spec in board.definition.repeating_windows:
             if spec.name in names:

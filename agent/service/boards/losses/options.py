@@ -12,6 +12,7 @@ from agent.boards.windows.series import KEYS
 from agent.boards.windows.spec import WindowSpec, series_of
 from agent.crdt.tier import TIERS_WINDOW
 from agent.durations import duration_text, parse_duration
+from agent.pairs import shell_word
 from agent.service.boards.generations import as_exported
 from agent.service.boards.losses.inventory import TierCount, WindowIds
 from agent.service.boards.losses.statement import Loss, plural
@@ -42,7 +43,7 @@ def _restart(before: Board, after: Board) -> Iterator[Loss]:
     generation = before.generation
     if not before.retired or after.retired or before.has_deleted(generation):
         return
-    command = f"'tallyring board export {after.name} --generation {generation}'"
+    command = f"'tallyring board export {shell_word(after.name)} --generation {generation}'"
     remedy = f"{command} reads the old scores"
     if (old := as_exported(before, generation)) is None:
         remedy = f"If it is defined as before, {remedy}"

@@ -12,6 +12,7 @@ from agent.boards.windows.series import KEYS
 from agent.crdt.space import board_prefix
 from agent.crdt.tier import TIERS_WINDOW
 from agent.durations import duration_text
+from agent.pairs import shell_word
 from agent.retention.due import has_expired
 from agent.retention.list_expiry import all_retentions
 from agent.service.boards.generations import as_exported, exported_at_ms
@@ -96,7 +97,8 @@ class WindowComparison:
     def _export_command(self, generation: int, options: str) -> str:
         if generation != self._after.generation:
             options = f"--generation {generation} {options}"
-        return f"'tallyring board export {self._after.name} {options} --output FILE'"
+        board = shell_word(self._after.name)
+        return f"'tallyring board export {board} {options} --output FILE'"
 
     def _scores(self, series: StoredSeries, ids: list[str]) -> Iterator[LostWindows]:
         old = series_access(self._before, series, self._marks, self._now_ms)
