@@ -11,7 +11,6 @@ from typing import Any
 import click
 
 from agent.limits import SCORE_MAX
-from agent.pairs import shell_word
 from cluster.commands.board.band_option import BAND_OPTION, add_bands
 from cluster.commands.board.corrections import remove_score, set_score
 from cluster.commands.board.delete import delete
@@ -21,6 +20,7 @@ from cluster.commands.board.losses import as_confirmed, loss_lines, may_lose, wa
 from cluster.commands.board.rewind_options import rewind
 from cluster.commands.board.tier_option import TIER_OPTION, add_tiers
 from cluster.commands.common.api import Api, Command, api_options, segment
+from cluster.commands.common.families import row_name
 from cluster.commands.common.score_cells import number, parse_column, score_cells, score_headers
 from cluster.commands.common.terminal import (
     CommandError,
@@ -238,7 +238,9 @@ def list_boards(api: Api, family: str | None, prefix: str | None, **paging: Any)
         boards += answer["boards"]
         if not answer["boards"] or len(boards) >= answer["total"]:
             break
-    empty = f"No boards start with {prefix!r}." if prefix and not boards else ""
+    empty = ""
+    if prefix and not boards:
+        empty = f"No boards start with {prefix!r}. To list a family's boards, pass its name."
     api.show({**answer, "boards": boards, "offset": 0}, lambda: empty or _boards(boards))
 
 
@@ -503,7 +505,12 @@ def _lost(answer: dict[str, Any]) -> Table:
     where = f"{answer['board']}, {answer['window']}, generation {answer['generation']}"
     made.title = f"{where}, under the definition of {answer['agent']}"
     for line in answer["entries"]:
-        made.add_row(safe(line["member"]), *score_cells(line["score"]), line["reached_at"] or "")
+        name, _, label = line["member"].partition("\0")
+        if label:
+            from agent.pairs import subboard_name
+
+            name = row_name(name, subboard_name(answer["board"], label.encode()))
+        made.add_row(safe(name), *score_cells(line["score"]), line["reached_at"] or "")
     return made
 
 
@@ -518,19 +525,19 @@ def _show_dry_run(api: Api, name: str, text: str, planned: dict[str, Any]) -> No
     path = f"/v1/boards/{segment(name)}"
     answer: dict[str, Any] = {"dry_run": True, "board": name}
     if api.as_json or not planned:  # without a preview, this also checks that the board exists
-        answer["generation"] = api.get(path)["generation"]
-    if api.as_json:
+        answer["generation"] = api.get(path, retired="true" if planned else None)["generation"]
+    if api.as_json and not name.endswith("*"):
         answer["members"] = _member_count(api, path)
     answer |= {field: planned[field] for field in ("dropped_tiers", "losses") if field in planned}
     api.show(answer, lambda: f"{text}\nNothing was changed.")
 
 
 def _member_count(api: Api, path: str) -> int:
-    """The size of a board's first window; 0 if it was added and has not begun, or has expired."""
+    """The size of a board's first window; 0 if it has not begun, has expired or is retired."""
     try:
         return int(api.get(f"{path}/entries", limit=1)["total"])
     except CommandError as error:
-        if error.document.get("code") != "unknown_window":
+        if error.document.get("code") not in ("unknown_window", "unknown_board"):
             raise
         return 0
 
@@ -579,19 +586,21 @@ def _one(answer: dict[str, Any]) -> Table:
     for name, value in answer["definition"].items():
         if name != "windows":
             made.add_row(name, value if isinstance(value, str) else json.dumps(value))
-    for name in ("score", "family", "retired", "generation", "version", "written_by"):
+    for name in ("score", "family", "generation", "version", "written_by"):
         if name not in answer:
             continue
         made.add_row(f"effective {name}" if name == "score" else name, json.dumps(answer[name]))
     for defined, now in zip(answer["definition"]["windows"], answer["windows"], strict=True):
         made.add_row(f"window {defined['name']}", _window_text(defined, now))
     for lost in answer["overruled"]:
+        from agent.pairs import shell_word
+
         made.add_row(
             f"overruled: by {lost['agent']}",
             f"generation {lost['generation']}, version {lost['version']},"
             f" {plural(lost['members'], 'member')};"
-            f" 'tallyring board overruled {shell_word(answer['board'])} {lost['agent']}' shows them;"
-            f" {json.dumps(lost['definition'])}",
+            f" 'tallyring board overruled {shell_word(answer['board'])} {lost['agent']}' shows"
+            f" them; {json.dumps(lost['definition'])}",
         )
     return made
 

@@ -37,6 +37,7 @@ RANGE_WAIT_S, RANGE_RETRY_S = 300.0, 0.5  # while the agent computes a range
 IN_OTHER_WORDS = {  # what hints of the API say -> what an operator types; --json shows it as it was
     "PUT /v1/boards/{board}": "'tallyring board define'",
     "GET .../scores?generation=": "'tallyring board export' and --generation ",
+    "POST /v1/boards/{board}/reset": "'tallyring board reset'",
     "POST .../reset": "'tallyring board reset'",
     "window=": "--window ",
     "force removes it": "--force removes it",

@@ -117,6 +117,9 @@ async def test_export_of_a_family_round_trips(game):
     await game.cli.says("board", "export", "lap.*", "--output", file := game.ring.folder / "l.csv")
 
     await game.cli.fails("board", "import", "lap.c", file)  # it would mix the boards
+    planned = await game.cli.answers("board", "reset", "lap.*", "--dry-run")
+    assert '"lap.*"' in planned["losses"]["advice"][0]  # quoted for the shell
+    await game.cli.answers("board", "reset", "lap.gone", "--dry-run")
     await game.cli.says("board", "reset", "lap.*")
     assert (await game.cli.answers("board", "import", "lap.*", file))["imported"] == 5
     page = await game.cli.answers("board", "list", "lap.*", "--limit", 1)
