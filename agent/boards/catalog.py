@@ -99,6 +99,11 @@ class BoardWindow(NamedTuple):
         """The board as callers name it."""
         return self.board.name if self.subboard is None else self.subboard.name
 
+    @property
+    def label(self) -> bytes | None:
+        """The label of its subboard, if it has one."""
+        return None if self.subboard is None else self.subboard.label
+
     def stored(self, member: bytes) -> bytes:
         """The name under which a member is stored."""
         return member if self.subboard is None else pair_of(member, self.subboard.label)

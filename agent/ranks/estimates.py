@@ -146,7 +146,7 @@ class EstimatingRanks(Ranks):
             self._windows.pop(key, None)
             return
         window = self._windows[key] = self._windows.get(key) or _Window(board_window)
-        window.sizes = reading.sizes
+        window.sizes = {shard: each.size for shard, each in reading.sets.items()}
         window.checked_s, window.check_due_s = read_s, read_s + CHECK_S
 
     def _local_step(self, member: str, neighbors: int) -> Step:

@@ -7,11 +7,11 @@
 -- ARGV[2]  present if the read has other calls for other shards
 -- Returns  msgpack: {shard, packed watermark, packed meta, size} of the shards whose stamps are
 --          outdated, the result of each step, the details and the profiles of the returned rows,
---          by member, and for a subboard {shard, size} of each shard
+--          by member, and {label, shard, size} for each subboard and shard
 local call, tonumber, unpack, unpack_struct = redis.call, tonumber, unpack, struct.unpack
 local options, stamps, steps = cmsgpack.unpack(ARGV[1])
 local is_split = ARGV[2]
-local declared_b, low, ties, has_details, has_profiles, is_grouped, has_weights, is_coarse, label =
+local declared_b, low, ties, has_details, has_profiles, is_grouped, has_weights, is_coarse =
   unpack(options)
 local WATERMARK, SET, META, DETAILS, PROFILES = 1, 2, 3, 4, has_details and 5 or 4 -- a shard's keys
 local shard_count = #stamps / 5 -- shard, batch, lease, b, size
@@ -51,14 +51,6 @@ for i = 0, shard_count - 1 do
       set.meta, set.index, set.states = KEYS[at + META], KEYS[at + stride - 1], KEYS[at + stride]
     end
     sets[#sets + 1], by_shard[shard] = set, set
-  end
-end
-local subboard_totals = {}
-if label then -- from here on, `call` is only used on the sorted sets
-  call = subboard_commands(label)
-  for i, set in ipairs(sets) do
-    set.size = call('ZCARD', set.key)
-    subboard_totals[i] = {set.shard, set.size}
   end
 end
 local shared = ties == 'shared'
@@ -423,9 +415,22 @@ local function note_shown(part, step)
   end
 end
 
+-- Makes `call`, which all steps use on the sets, and the sets' sizes those of one subboard.
+local label, subboard_totals = nil, {}
+local function select_subboard(selected)
+  label, call = selected, subboard_commands(selected)
+  for _, set in ipairs(sets) do
+    set.size = call('ZCARD', set.key)
+    subboard_totals[#subboard_totals + 1] = {label, set.shard, set.size}
+  end
+end
+
 local results = {}
 for i, fields in ipairs(steps) do
   local step = step_of(fields, by_shard)
+  if step.label and step.label ~= label then
+    select_subboard(step.label)
+  end
   local kind, home, subject, parts, part = step.kind, step.home, step.subject, {}, nil
   if kind == 'scores' or kind == 'lookup' then
     for _, member in ipairs(home and subject or {}) do
@@ -482,8 +487,9 @@ for _, set in ipairs(sets) do
     end
   end
   if shown and has_profiles and profiles_status(KEYS[set.at + WATERMARK], profiles_key) == 'C' then
-    local members = label and {} or shown
-    for i = 1, label and #shown or 0 do
+    local has_pairs = string.find(shown[1], '\0', 1, true)
+    local members = has_pairs and {} or shown
+    for i = 1, has_pairs and #shown or 0 do
       members[i] = split_at_nul(shown[i])
     end
     for i, value in ipairs(fields_of(profiles_key, members)) do

@@ -117,7 +117,15 @@ class Ranks:
                     f" {OFFSET_MAX}",
                     hint="to page further, pass `next` from the previous page as `cursor`",
                 )
-        step = Step("range", NO_SHARD, offset, skipped, offset + limit - skipped, group=group)
+        step = Step(
+            "range",
+            NO_SHARD,
+            offset,
+            skipped,
+            offset + limit - skipped,
+            group=group,
+            label=board_window.label,
+        )
         return self.latency.timed(self._run(board_window, step, profiles))
 
     def page_from(
@@ -131,7 +139,9 @@ class Ranks:
     ) -> Awaitable[View]:
         """At most `limit` members after a row, or before it; best first in both cases."""
         above, below = (limit, 0) if cursor.backward else (0, limit)
-        step = Step("around", NO_SHARD, cursor.member, above, below, group=group)
+        step = Step(
+            "around", NO_SHARD, cursor.member, above, below, group=group, label=board_window.label
+        )
         step = step.at(cursor.composite, board_window.encoding)
         return self.latency.timed(self._run(board_window, step, profiles, cursor.reached_ms))
 
@@ -225,11 +235,17 @@ class Ranks:
         encoding = board_window.encoding
         best_tie, bound = 0 if encoding.low else (1 << encoding.b) - 1, encoding.score_limit + 1
         steps = [
-            Step("better", score=max(-bound, min(each, bound)), tie=best_tie) for each in scores
+            Step(
+                "better",
+                score=max(-bound, min(each, bound)),
+                tie=best_tie,
+                label=board_window.label,
+            )
+            for each in scores
         ]
         reading = await self.sets.read(self.sets.source(board_window), steps)
         counts = (sum(part.ahead for part in reading.parts(at)) for at in range(len(steps)))
-        return [View(reading, reading.total, count) for count in counts]
+        return [View(reading, reading.total_for(steps[0]), count) for count in counts]
 
     def local_size(self, board_window: BoardWindow) -> Awaitable[Reading]:
         """Read only the size of this shard's set, and what it includes."""
@@ -252,7 +268,9 @@ class Ranks:
     ) -> Step:
         name, kind = board_window.stored(member.encode()), "around" if neighbors else "rank"
         home = shard_of(name, len(self.sets.shards))
-        return Step(kind, home, name, neighbors, neighbors, None, None, group)
+        return Step(
+            kind, home, name, neighbors, neighbors, None, None, group, label=board_window.label
+        )
 
     async def _run(
         self, board_window: BoardWindow, step: Step, profiles: bool, cursor_ms: int | None = None
@@ -302,21 +320,25 @@ class Ranks:
                     group = step.group and step.group._replace(name=part.group)
                     composite = first.composite(step.home, part.own_key)
                     anchored[index] = replace(step, group=group).at(composite, first.declared)
-        if not anchored and len(first.sets) == len(source.shards):
+        # Only its own shard has counted the subboard of a member that is not ranked.
+        labels = {step.label for step in steps if step.label and step.home != NO_SHARD}
+        if not (anchored or labels) and len(first.sets) == len(source.shards):
             return first
-        second = await self.sets.read(source, [*anchored.values()], split=True)
+        counts = (Step("lookup", label=label) for label in labels)
+        second = await self.sets.read(source, [*anchored.values(), *counts], split=True)
         if any(
             each.encoding.b != second.sets[shard].encoding.b for shard, each in first.sets.items()
         ):
             window = source.board_window.window.id
             raise Unavailable("rebuilding", f"window {window!r} was rebuilt during the read")
-        for index, parts in zip(anchored, second.results, strict=True):
+        for index, parts in zip(anchored, second.results[: len(anchored)], strict=True):
             first.results[index] += parts
         if self.sets.own not in first.sets:
             first.lsn = second.lsn
         first.sets = {**second.sets, **first.sets}
-        first.sizes = {n: max(size, first.sizes.get(n, 0)) for n, size in second.sizes.items()}
-        first.total = sum(first.sizes.values())
+        first.total = sum(max(each.size, second.sets[n].size) for n, each in first.sets.items())
+        for key, size in second.subboard_sizes.items():
+            first.subboard_sizes[key] = max(size, first.subboard_sizes.get(key, 0))
         first.as_of = least_as_of(first.as_of, second.as_of)
         return first
 
@@ -336,7 +358,9 @@ class Ranks:
         by_shard: dict[int, list[bytes]] = {}
         for member in members:
             by_shard.setdefault(shard_of(member, len(self.sets.shards)), []).append(member)
-        steps = [Step(kind, shard, names) for shard, names in by_shard.items()]
+        steps = [
+            Step(kind, shard, names, label=board_window.label) for shard, names in by_shard.items()
+        ]
         shards = sorted({self.sets.own, *by_shard} - {NO_SHARD})
         return steps, await self.sets.read(
             self.sets.source(board_window, profiles), steps, shards=shards

@@ -49,7 +49,7 @@ class Source:
     sets: each shard as it was last read. It is replaced, never modified, because calls in flight
         rely on the stamps that they sent.
     reported, summary: the shards, known sets and heads of the last reply, which seldom differ from
-        the next one's, and the last five fields of its `Reading`.
+        the next one's, and the last four fields of its `Reading`.
     """
 
     def __init__(
@@ -64,9 +64,7 @@ class Source:
         self.has_details, self.has_profiles, self.is_grouped = has_details, has_profiles, is_grouped
         self.sets: Mapping[int, ShardSet] = {}
         self.reported: tuple[object, ...] = ()
-        self.summary: tuple[
-            Mapping[int, ShardSet], Mapping[int, int], int, int, Mapping[str, int | None]
-        ]
+        self.summary: tuple[Mapping[int, ShardSet], int, int, Mapping[str, int | None]]
         self._cleared_s = time.monotonic()
         self._keys: list[list[bytes]] = []
         has_weights = board_window.encoding.is_fractional and not is_grouped
@@ -84,8 +82,7 @@ class Source:
             self._keys.append([*map(str.encode, names)])
         order = board_window.encoding.b, board_window.encoding.low, board_window.encoding.ties
         flags = has_details, has_profiles, is_grouped, has_weights, board_window.encoding.is_coarse
-        subboard = board_window.subboard
-        self._options = pack((*order, *flags, subboard is not None and subboard.label))
+        self._options = pack((*order, *flags))
         self._unstamped = self._prefix(shards, _NO_SETS)
 
     def known(self) -> Mapping[int, ShardSet]:
@@ -126,7 +123,7 @@ class _Reply(msgspec.Struct):
     results: list[list[Any]]
     details: dict[bytes, bytes]
     profiles: dict[bytes, bytes]
-    subboard_sizes: list[tuple[int, int]]
+    subboard_sizes: list[tuple[bytes, int, int]]
 
 
 class Watermarks(Protocol):
@@ -211,13 +208,12 @@ class SortedSets:
     def source(
         self, board_window: BoardWindow, has_profiles: bool = False, is_grouped: bool = False
     ) -> Source:
-        """The source of a window's reads."""
+        """The source of a window's reads. All subboards share that of their family."""
         # The source keeps the board alive, so its ID identifies the definition.
         key = (
             id(board_window.board),
             board_window.window,
             board_window.day,
-            board_window.subboard,
             has_profiles,
             is_grouped,
         )
@@ -228,7 +224,8 @@ class SortedSets:
             has_details = (
                 self._has_details and needs_details(board_window) and board_window.day is None
             )
-            source = Source(board_window, self.shards, has_details, has_profiles, is_grouped)
+            whole = board_window._replace(subboard=None)
+            source = Source(whole, self.shards, has_details, has_profiles, is_grouped)
             self._sources[key] = source
         return source
 
@@ -467,24 +464,20 @@ class SortedSets:
             source.reported = reported
             source.summary = (
                 sets,
-                {shard: each.size for shard, each in sets.items()},
                 sum(each.size for each in sets.values()),
                 sets[self.own].progress.lsn if self.own in sets else 0,
                 times[0] if len(times) == 1 else least_as_of(*times),
             )
-        reading = Reading(
+        return Reading(
             reply.results,
             reply.details or {},
             reply.profiles or {},
+            {(label, shard): size for label, shard, size in reply.subboard_sizes},
             is_split,
             source.is_grouped,
             source.board_window.encoding,
             *source.summary,
         )
-        if source.board_window.subboard is not None:
-            reading.sizes = dict.fromkeys(shards, 0) | dict(reply.subboard_sizes)
-            reading.total = sum(reading.sizes.values())
-        return reading
 
     async def _is_complete(self, board_window: BoardWindow, sets: Mapping[int, ShardSet]) -> bool:
         """Raise `rebuilding` if a set is outdated or lost; False if one has appeared since."""

@@ -4,7 +4,8 @@ local SHARD, POSITION, BETTER, ROWS = 1, 2, 3, 4 -- of a slice
 
 -- `home` becomes that shard's set, or nil if this call has none for it.
 local function step_of(fields, by_shard)
-  local kind, home, subject, above, below, score, tie, group, tie_rows_max = unpack(fields, 1, 9)
+  local kind, home, subject, above, below, score, tie, group, tie_rows_max, label =
+    unpack(fields, 1, 10)
   return {kind = kind, home = by_shard[home], subject = subject, above = above, below = below,
-    score = score, tie = tie, group = group, tie_rows_max = tie_rows_max}
+    score = score, tie = tie, group = group, tie_rows_max = tie_rows_max, label = label}
 end

@@ -31,7 +31,7 @@ class Selection(NamedTuple):
 
 
 class Step(msgspec.Struct, frozen=True, gc=False):
-    """One instruction, for the whole window or within `group`. By `kind`, it returns:
+    """One instruction, for a window, its `group`, or the subboard with `label`. It returns:
 
     range: a slice of each set, which skips `above` rows and has up to `below`, for the page at the
         offset `subject`.
@@ -62,6 +62,7 @@ class Step(msgspec.Struct, frozen=True, gc=False):
     tie: int | None = None
     group: Selection | None = None
     tie_rows_max: int = 0
+    label: bytes | None = None
 
     def at(self, composite: int, encoding: ScoreEncoding) -> Step:
         """Anchor the step at a composite, which is split because Lua has only 53 bits."""
@@ -120,7 +121,7 @@ class Reading(msgspec.Struct):
     """What each step returned, and the sets it came from.
 
     lsn: of this process's shard; 0 if that was not read.
-    sizes, total: the number of members by shard and in all, of the subboard if one was read.
+    subboard_sizes: the number of members by label and shard, for the labels of the steps.
     details, profiles: by member, as Redis stores them. A member that is missing is unknown.
     is_split: each shard was read separately, so a member was located only in its own shard, and
         the rows of slices were not looked up.
@@ -129,14 +130,20 @@ class Reading(msgspec.Struct):
     results: list[list[Any]]
     details: dict[bytes, bytes]
     profiles: dict[bytes, bytes]
+    subboard_sizes: dict[tuple[bytes, int], int]
     is_split: bool
     is_grouped: bool
     declared: ScoreEncoding
     sets: Mapping[int, ShardSet]
-    sizes: Mapping[int, int]
     total: int
     lsn: int
     as_of: Mapping[str, int | None]
+
+    def total_for(self, step: Step) -> int:
+        """The number of members in the window, or in the step's subboard."""
+        if step.label is None:
+            return self.total
+        return sum(self.subboard_sizes.get((step.label, shard), 0) for shard in self.sets)
 
     def parts(self, index: int) -> list[StepResult]:
         """Decode the result of the step at an index. Raises NoIndex."""

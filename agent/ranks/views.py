@@ -79,7 +79,7 @@ class View(msgspec.Struct):
 
 def view_of(reading: Reading, step: Step, parts: Sequence[StepResult]) -> View:
     """The view that a `range`, `around` or `rank` step requested, or a local one."""
-    view = View(reading, reading.total)
+    view = View(reading, reading.total_for(step))
     if step.group is not None:
         if not parts or step.group.name not in (b"", parts[0].group):
             return View(reading, 0)

@@ -136,6 +136,12 @@ class Twins:
         return entry | {"score": amount, "data": {"ghost": rng.randrange(99)}} | fields
 
     async def compare_reads(self, rng):
+        reads = [  # those of different boards share a call to Redis
+            {"board": f"@{suffix}", "member": member, "neighbors": rng.randrange(2)}
+            for member in rng.sample(MEMBERS, 4)
+            for suffix in SUFFIXES
+        ]
+        await self.send("POST", "/v1/ranks?profiles=true", {"reads": reads})
         for suffix in SUFFIXES:
             board, window = f"/v1/boards/@{suffix}", rng.choice(["all", "day"])
             await self.send("GET", f"{board}/entries?window={window}&profiles=true&limit=500")
