@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from itertools import chain
 
 import msgspec
+from msgspec import UNSET
 
 from agent.boards.catalog import Board
 from agent.boards.conflicting_definitions import Overruled
@@ -16,6 +18,16 @@ from agent.crdt.slot import Kind
 from agent.entry import Score, name_bytes
 from agent.errors import NotFound
 from agent.limits import PAGE_DEFAULT
+from agent.pairs import (
+    WILDCARD,
+    generation_in,
+    label_in,
+    label_of,
+    member_of,
+    pair_bytes,
+    pair_of,
+    subboard_name,
+)
 from agent.region.shard_client import ShardCall
 from agent.service.answers import answer_from, time_text
 from agent.service.boards.descriptions import OverruledDefinition, full
@@ -33,11 +45,16 @@ SHARD_OVERRULED = ShardCall("overruled", str, list[OverruledDefinition])
 
 
 class OverruledEntry(msgspec.Struct):
-    """A member's score under an overruled definition."""
+    """A member's score under an overruled definition.
+
+    In a family, it also names its `board` and that board's own `generation`.
+    """
 
     member: str
     score: Score
     reached_at: str | None
+    board: str | msgspec.UnsetType = UNSET
+    generation: int | msgspec.UnsetType = UNSET
 
 
 class OverruledEntriesAnswer(msgspec.Struct):
@@ -73,15 +90,24 @@ def _merge(
     """The entries of all shards, by name, up to where each of them has been read."""
     newest = max((each for each in parts if each.entries), key=_generation, default=parts[0])
     answers = [each for each in parts if each.generation == newest.generation]
-    entries = sorted(chain(*(each.entries for each in answers)), key=lambda entry: entry.member)
+    stored_name = partial(_stored_name, newest.board)
+    entries = sorted(chain(*(each.entries for each in answers)), key=stored_name)
     ends = [each.next for each in answers if each.next is not None]
     upto = min(ends, default=None)
-    shown = [entry for entry in entries if upto is None or entry.member <= upto]
+    shown = [entry for entry in entries if upto is None or stored_name(entry) <= upto]
     if len(shown) > request.limit:
         shown = shown[: request.limit]
-        upto = shown[-1].member
+        upto = stored_name(shown[-1])
     newest.entries, newest.next = shown, upto
     return newest
+
+
+def _stored_name(board: str, entry: OverruledEntry) -> str:
+    """The name that orders an entry and serves as its cursor. In a family, that is a pair."""
+    if entry.board is UNSET or entry.generation is UNSET:
+        return entry.member
+    label = label_of(entry.board.removeprefix(board.removesuffix(WILDCARD)), 2 * entry.generation)
+    return pair_of(entry.member.encode(), label).decode()
 
 
 def _generation(answer: OverruledEntriesAnswer) -> int:
@@ -106,14 +132,22 @@ async def list_overruled(context: Context, request: ListOverruled) -> OverruledE
     if request.generation is not None:
         generations = (generation_of(board, request.generation),)
     spaces = [overruled.prefix(series, number) + window.id.encode() for number in generations]
-    start = b"" if request.cursor is None else name_bytes(request.cursor, "cursor")
+    start = b""
+    if (cursor := request.cursor) is not None:
+        is_pair = board.is_family and "\0" in cursor
+        start = pair_bytes(cursor) if is_pair else name_bytes(cursor, "cursor")
 
     def read(snapshot: SqliteSnapshot) -> OverruledEntriesAnswer:
         held = [index for index, space in enumerate(spaces) if snapshot.count_members(space, 1)]
         chosen = held[-1] if held else -1  # what the newest generation that holds any has
         rule = overruled.definition.scoring
-        page = _entries(snapshot, spaces[chosen], rule, start, request.limit)
-        return OverruledEntriesAnswer(board.name, agent, generations[chosen], window.id, *page)
+        entries, last = _entries(snapshot, spaces[chosen], rule, start, request.limit)
+        for entry in entries if board.is_family else ():
+            label = label_in(entry.member.encode())
+            entry.member = member_of(entry.member.encode()).decode()
+            entry.board, entry.generation = subboard_name(board.name, label), generation_in(label)
+        generation = generations[chosen]
+        return OverruledEntriesAnswer(board.name, agent, generation, window.id, entries, last)
 
     return await services.async_store.read(read)
 

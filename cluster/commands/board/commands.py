@@ -505,11 +505,7 @@ def _lost(answer: dict[str, Any]) -> Table:
     where = f"{answer['board']}, {answer['window']}, generation {answer['generation']}"
     made.title = f"{where}, under the definition of {answer['agent']}"
     for line in answer["entries"]:
-        name, _, label = line["member"].partition("\0")
-        if label:
-            from agent.pairs import subboard_name
-
-            name = row_name(name, subboard_name(answer["board"], label.encode()))
+        name = row_name(line["member"], line.get("board"))
         made.add_row(safe(name), *score_cells(line["score"]), line["reached_at"] or "")
     return made
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 
@@ -201,6 +202,24 @@ async def test_overruled_entries_of_a_sliding_window_are_readable(api: Api) -> N
     assert page_["window"].startswith("day:")
     assert await lost_of(api, "lost-last", f"window={page_['window']}") == page_
     assert (await lost_of(api, "lost-last", "window=hour"))["code"] == "unknown_window"
+
+
+async def test_overruled_entries_of_a_family_name_their_boards(api: Api) -> None:
+    await api.define("lost-tracks.*", rule="best")
+    await api.call("POST", "/v1/boards/lost-tracks.a/reset")
+    for suffix, member in (("a", "ann"), ("b", "ann"), ("b", "bob")):
+        await api.post(f"/v1/boards/lost-tracks.{suffix}/entries", {"member": member, "score": 5})
+    await overrule(api, "lost-tracks.*")
+    rows, query = [], "limit=1"
+    for _ in range(3):
+        page_ = await lost_of(api, "lost-tracks.*", query)
+        rows += [(row["member"], row["board"], row["generation"]) for row in page_["entries"]]
+        query = f"limit=1&cursor={quote(page_['next'])}"
+    assert rows == [
+        ("ann", "lost-tracks.a", 1),
+        ("ann", "lost-tracks.b", 0),
+        ("bob", "lost-tracks.b", 0),
+    ]
 
 
 async def test_overruled_entries_of_a_past_season_are_readable(api: Api) -> None:
