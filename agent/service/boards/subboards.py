@@ -92,8 +92,8 @@ async def subboard_losses(services: Services, subboard: Subboard) -> Losses:
         Loss(
             "scores",
             "hidden",
-            f"{window.window.id} ({plural(total, 'member')}): no longer ranked; '{export}' can"
-            " still export the scores",
+            f"{window.window.id} ({plural(total, 'member')}): no longer ranked; '{export}"
+            f" --window {window.window.id} --output FILE' can still export the scores",
             generation=subboard.generation,
             name=window.window.name,
             first=window.window.id,

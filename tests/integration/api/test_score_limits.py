@@ -99,6 +99,24 @@ async def test_the_alarm_lasts_while_a_score_is_clamped(agent, monkeypatch, wind
         await eventually(lambda: not agent.projector.alarms())
 
 
+async def test_a_family_is_widened_for_totals_beyond_its_range(tmp_path, monkeypatch):
+    monkeypatch.setattr(clamping, "MEMBERS_PER_CHECK", 2)
+    async with running_api(tmp_path) as api:
+        await api.define("t.*", rule="sum", ties="shared")
+        for board, member, amount in (("a", "al", 1), ("z", "bob", 140), ("z", "ann", 180)):
+            await api.post(f"/v1/boards/t.{board}/entries", {"member": member, "add": amount})
+        narrow = Definition(rule="sum", score=ScoreRange(0, 100))
+        await api.queue.submit(Define("t.*", check(narrow)))  # as a peer without these scores can
+
+        async def scores():
+            rows = (await api.get("/v1/boards/t.z/entries")).body.get("entries", ())
+            return [(row["member"], row["score"]) for row in rows]
+
+        await api.post("/v1/boards/t.z/entries?rank=true", {"member": "cy", "add": 2})
+        await eventually(scores, equals=[("ann", 180), ("bob", 140), ("cy", 2)])
+        assert "scores_clamped" not in api.services.projector.alarms()
+
+
 @pytest.mark.parametrize(
     ("advice", "score_max", "remedy"),
     [
