@@ -1,7 +1,7 @@
 """Measures a family with a million boards, beside an ordinary board with as many scores.
 
 Each track has three laps, except for one with a lap per ten tracks. A player has 20 records. The
-two agents run one after the other, each with an external Valkey and a manual clock.
+two agents take turns, each with an external Valkey and a manual clock.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from cluster.local_ring.ring import LocalRing
 DAY = {"name": "day", "keep": "1h", "certify": False}
 DEFINITION = {"rule": "best", "order": "low", "windows": [{"name": "all"}, DAY]}
 ORDINARY = "an ordinary board"
+OWN_RECORDS = "a player's 20 records"  # the only figure that an ordinary board lacks
 LAPS, RECORDS, BATCH = 3, 20, 2_000
 READS, BANS = 300, 10
 IDLE_TURN = 30  # in multiples of `Scale.seconds`
@@ -38,17 +39,18 @@ RATIO, REDIS_RATIO = Aim(1.5, at_least=False), Aim(3, at_least=False)
 
 
 async def families(rig: Rig) -> AsyncIterator[Figure]:
-    """Run both layouts, and pair their figures."""
-    runs = []
-    for is_family in (False, True):
-        async with rig.part("family" if is_family else "ordinary") as part:
-            game = await _start(part, is_family=is_family)
-            runs.append({each.name: each async for each in game.measure(rig.scale.seconds)})
-    ordinary, family = runs
-    for name, figure in family.items():
-        beside = {ORDINARY: ordinary[name].values} if name in ordinary else {}
-        ratio_to = ORDINARY if figure.aim in (RATIO, REDIS_RATIO) else None
-        yield Figure(name, figure.unit, figure.values, figure.aim, beside, ratio_to, figure.note)
+    """Take each figure of the family, and then the same one of the ordinary board."""
+    async with rig.part("family") as one, rig.part("ordinary") as other:
+        family, ordinary = await _start(one, is_family=True), await _start(other, is_family=False)
+        compared = ordinary.measure(rig.scale.seconds)
+        async for figure in family.measure(rig.scale.seconds):
+            if figure.name == OWN_RECORDS:
+                yield figure
+                continue
+            beside = {ORDINARY: (await anext(compared)).values}
+            ratio_to = ORDINARY if figure.aim in (RATIO, REDIS_RATIO) else None
+            name, unit, values = figure.name, figure.unit, figure.values
+            yield Figure(name, unit, values, figure.aim, beside, ratio_to, figure.note)
 
 
 async def _start(rig: Rig, *, is_family: bool) -> _Game:
@@ -163,7 +165,7 @@ class _Game:
             assert len(page["boards"]) >= RECORDS
 
         if self._is_family:
-            yield await _median("a player's 20 records", records, READS, Aim(30, at_least=False))
+            yield await _median(OWN_RECORDS, records, READS, Aim(30, at_least=False))
         yield await _median("a lap with its rank", lambda: self._lap(any_track()), READS, RATIO)
         yield await _median("the same on the large track", lambda: self._lap(LARGE), READS, RATIO)
         yield await _median("a top page", lambda: top(any_track()), READS, RATIO)
