@@ -41,18 +41,15 @@ DEFINITIONS = {
     "latest": {"rule": "latest", "ties": "member", "decimals": 2},
     "columns": {"rule": "sum", "columns": COLUMNS},
 }
+# The number of shards, whether Redis has details, and whether it is a cluster.
+LAYOUTS = {"1": (1, False, False), "2-details": (2, True, False), "2-cluster": (2, False, True)}
 VARYING = {"as_of", "max_lag_ms", "next", "previous_cursor", "origin", "lsn", "position"}
 
 
-@pytest_asyncio.fixture(
-    scope="module",
-    loop_scope="module",
-    params=[(1, False, False), (2, True, False), (2, False, True)],
-    ids=["1", "2-details", "2-cluster"],
-)
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=LAYOUTS)
 async def region(request, tmp_path_factory):
     """With shards, all requests go through a reader."""
-    shards, details, is_cluster = request.param
+    shards, details, is_cluster = LAYOUTS[request.param]
     settings = SETTINGS | {
         "ring": {"shards": shards},
         "redis": {"details": details},
@@ -209,9 +206,8 @@ async def test_audit_finds_no_difference(region):
     assert (audit["found"], audit["error"]) == (0, ""), audit
 
 
+@pytest.mark.parametrize("region", ["1", "2-details"], indirect=True)
 async def test_audit_repairs_a_missing_and_a_stray_element(region):
-    if not isinstance(region.redis, RankServer):
-        pytest.skip("the test changes a key on a single server")
     ann, bob, eve = members(0, 3, region.shards)
     await region.call("PUT", "/v1/boards/damaged.*", {"rule": "best"})
     entries = [{"member": ann, "score": 1}, {"member": bob, "score": 2}]

@@ -46,7 +46,8 @@ async def _check_export(ring, region, member):
     boards = [
         each for each in (*model.boards.values(), *model.former_boards) if not each.is_deleted
     ]
-    of_items = {board.name for board in boards if board.definition.has_items}
+    definitions = [board.definition for board in boards if board.definition.has_items]
+    of_items = {name for each in definitions for name in (each.name, each.defined_name)}
     bans = {board for banned, board in model.bans if banned == member and board not in of_items}
     expect(f"{subject}: bans", {row["board"] for row in document["bans"] if row["active"]}, bans)
     for board in boards:
@@ -61,8 +62,14 @@ async def _check_export(ring, region, member):
 def _rows_in(document, board, window):
     """The rows of one window, by section."""
     place = {"board": board.name, "generation": board.generation, "window": window.id}
+    places = {}
+    if family := board.definition.family:
+        generation = board.defined_generation
+        places["disqualifications"] = place | {"board": family, "generation": generation}
+        place |= {"generation": board.own_resets}
+        places["scores"] = place | {"family_generation": generation}
     return {
-        section: [row for row in rows if place.items() <= row.items()]
+        section: [row for row in rows if places.get(section, place).items() <= row.items()]
         for section, rows in document.items()
         if type(rows) is list
     }
