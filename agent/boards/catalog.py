@@ -615,6 +615,11 @@ class Catalog:
                 f"board: {name!r} belongs to a family, so it does not support this request",
                 hint=f"name the whole family, {subboard.family!r}, or use an ordinary board",
             )
+        if not DEFINED_NAME.fullmatch(name) and (family := next(self.families_over(name), None)):
+            raise Malformed(
+                f"board: {name[:80]!r} is not a valid name for a board of {family.name!r}",
+                hint="use up to 64 characters from a-z, 0-9, '.', '_' and '-'",
+            )
         if board is None or (board.readable and not board.retired):
             hint = "define it with PUT /v1/boards/{board}; a new board may not have replicated yet"
         elif board.is_deleted:

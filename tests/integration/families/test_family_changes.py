@@ -1,5 +1,7 @@
 """Definitions, resets, moderation and tokens of families, on one agent."""
 
+from urllib.parse import quote
+
 import pytest
 import pytest_asyncio
 
@@ -132,6 +134,16 @@ async def test_options_of_ordinary_boards_are_rejected(family, field, options):
 async def test_request_for_the_wrong_level_is_rejected(family, method, path, body):
     assert (await family.call(method, f"/v1/boards/{path}", body)).code == "malformed"
     assert await family.stored() == set()
+
+
+@pytest.mark.parametrize("suffix", ["Canyon", "café", "x" * 64])
+async def test_invalid_name_in_a_family_is_rejected_with_the_rule(family, suffix):
+    entry = {"board": family.prefix + suffix, "member": "ann", "score": 1}
+    read = await family.call("GET", f"/v1/boards/@{quote(suffix)}/entries")
+    write = await family.call("POST", "/v1/entries", {"entries": [entry]})
+    for answer in (read, write):
+        assert answer.code == "malformed"
+        assert "64 characters from a-z" in answer.body["hint"]
 
 
 async def test_families_must_not_overlap(family):
