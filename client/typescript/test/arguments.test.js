@@ -21,7 +21,7 @@ function samples(id) {
     ...{ "write.given": row, "add.options": row, "score.options": row, "count.options": { key: id, at: 1 } },
     ...{ "setScore.options": { key: id, at: 1 }, "removeScore.options": { key: id, at: 1 } },
     ...{ "setCounter.options": { key: id, at: 1 }, "deleteCounter.options": { key: id, at: 1 } },
-    ...{ names: [id], value: 1, prefix: "p", "mergeMember.options": { into: id } },
+    ...{ names: [id], value: 1, prefix: "p", family: "f.*", "mergeMember.options": { into: id } },
     reads: [{ board: "b", member: id, members: [id], group_of: id }],
   };
 }

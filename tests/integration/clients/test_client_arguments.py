@@ -28,7 +28,7 @@ IDS = (0, 2**64, UUID(int=7))
 # Parameters that are not IDs. Any other that can hold text must be in `id_arguments`.
 TEXT = {"board", "window", "group", "grouping", "league", "compare", "after", "reason", "cursor"}
 TEXT |= {"without", "expect", "reviewed_hash", "method", "path", "prefix", "start", "end", "rank"}
-TEXT |= {"set_profile.name", "final_results.name", "merge_member.boards"}
+TEXT |= {"set_profile.name", "final_results.name", "merge_member.boards", "family"}
 
 
 def id_arguments(value):

@@ -240,5 +240,6 @@ async def test_no_other_script_can_bypass_the_limit(agent):
         for path in SCRIPT_FILES
         if (used := writes.intersection(re.findall(r"""['"](\w+)['"]""", path.read_text().upper())))
     }
-    del writes_by_script["apply.lua"], writes_by_script["group_index.lua"]  # run by `Change`
+    for name in ("apply.lua", "group_index.lua", "family_index.lua"):  # they write for `Change`
+        del writes_by_script[name]
     assert writes_by_script == {"samples.lua": {"SET"}}, "write through `Change` instead"

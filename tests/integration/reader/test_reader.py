@@ -378,6 +378,7 @@ async def test_processes_share_a_port_and_their_metrics(region):
 async def test_routes_that_readers_serve_themselves():
     assert {(route.method, route.path) for route in ROUTES if runs_on_readers(route)} == {
         ("GET", "/healthz"),
+        ("GET", "/v1/boards/{board}/boards"),
         ("GET", "/v1/boards/{board}/entries"),
         ("GET", "/v1/boards/{board}/entries/{member}"),
         ("GET", "/v1/boards/{board}/groups/{grouping}"),
