@@ -1,4 +1,4 @@
 apiVersion: v2
 name: tallyring
 description: One region of a Tallyring ring. See docs/operations/kubernetes.md.
-version: 0.11.0-dev.0
+version: 0.11.0

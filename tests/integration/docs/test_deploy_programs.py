@@ -77,7 +77,7 @@ def test_the_program_accepts_the_file(name: str, tmp_path: Path) -> None:
     assert not any(word in output.lower() for word in complaints), output
     if name == "kubernetes":
         assert "TALLYRING_AGENT_REGION: us" in output
-        assert "image: registry.example.com/tallyring:0.11.0.dev0" in output
+        assert "image: registry.example.com/tallyring:0.11.0" in output
 
 
 def test_secrets_are_made_once(tmp_path: Path) -> None:
