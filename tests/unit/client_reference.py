@@ -122,14 +122,16 @@ def _linked(annotation: str) -> str:
     return f"`{annotation}`" + (f" (see {', '.join(map(_linked, names))})" if names else "")
 
 
-def _outcome(function: Function) -> str:
-    """What a method returns, and how asyncio code calls it."""
+def _outcome(function: Function) -> Iterator[str]:
+    """What a method returns. The page's introduction says that asyncio code awaits the rest."""
     annotation = inspect.signature(function).return_annotation
     if inspect.isasyncgenfunction(function):
         item = annotation.removeprefix("AsyncGenerator[").removesuffix("]")
-        return f"Yields {_linked(item)}. With asyncio, use `async for`."
-    usage = " With asyncio, use `await`." if inspect.iscoroutinefunction(function) else ""
-    return f"Returns {_linked(annotation)}.{usage}"
+        yield f"Yields {_linked(item)}."
+    elif not inspect.iscoroutinefunction(function):
+        yield f"Returns {_linked(annotation)}. Call it without `await`."
+    elif annotation != "None":
+        yield f"Returns {_linked(annotation)}."
 
 
 def _methods(methods: Mapping[str, Function], prefix: str = "") -> Iterator[str]:
@@ -137,7 +139,7 @@ def _methods(methods: Mapping[str, Function], prefix: str = "") -> Iterator[str]
         yield f"### `{prefix}{name}`"
         yield _signature(prefix + name, function)
         yield from _docstring(function)
-        yield _outcome(function)
+        yield from _outcome(function)
 
 
 def _constructors(blocking: type, asynchronous: type) -> Iterator[str]:
