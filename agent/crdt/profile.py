@@ -2,8 +2,8 @@
 
     (~profiles, member, L) -> (hybrid time, 0, msgpack of [name, data])
 
-A deletion has an empty body, so at equal times it loses to any profile. The table of concurrent
-outcomes is in docs/reference/concurrent-updates.md.
+A deletion has an empty body, so at equal times it loses to any profile. The concurrent
+outcomes are in docs/reference/concurrent-updates.md.
 The encoding is frozen: tests/unit/test_profiles.py.
 """
 

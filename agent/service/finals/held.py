@@ -1,7 +1,7 @@
 """Decides whether a correction or a rewind may change a closed window: only while it is held.
 
 The check and the write are two steps, so a release can come between them, as it can in another
-region. The change is then late; docs/reference/final-standings.md has all concurrent outcomes.
+region. The change is then late; docs/reference/final-standings.md has the concurrent outcomes.
 """
 
 from __future__ import annotations

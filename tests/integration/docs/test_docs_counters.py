@@ -13,14 +13,16 @@ from bench.local_reader import LocalReader
 from cluster.local_ring.ring import LocalRing
 from tests.integration.fixtures.examples import run_example
 from tests.integration.fixtures.projection_rig import valkey
-from tests.unit.documents import fences, page
+from tests.unit.documents import fences, page, sections
 
 NOON = "2040-01-02T12:00:00Z"
 
 
 @pytest.mark.parametrize("shards", [1, 4])
 async def test_daily_puzzle_prints_what_the_guide_shows(shards, capsys, tmp_path):
-    blocks = fences(page("docs/guides/counters-and-likes.md"))
+    guide, commands = page("docs/guides/counters-and-likes.md").split("## From the command line")
+    sign_in = sections(page("docs/guides/merge-accounts.md"), 2)["Keep likes"]
+    blocks = fences(guide + sign_in + commands)
 
     def text(language):
         return "".join(block.body for block in blocks if block.info == language)

@@ -49,7 +49,7 @@ def prizes(game):
 
 
 def scores(game, **options):
-    return [(row.member, row.score) for row in game.top("points", **options)]
+    return [(row.member, row.score) for row in game.top("wins", **options)]
 
 
 @pytest.mark.timeout(300)  # each command is a process
@@ -65,7 +65,7 @@ def test_local_agent_keeps_its_boards_until_its_data_is_removed(tmp_path):
         printed = paste(f"{create}python -c {shlex.quote(backend)}", folder)
         assert printed.endswith(f"\n{output}")
         with pytest.raises(TallyringError) as error:
-            game.add("points", "cy", 10, ack="replicated")
+            game.add("wins", "cy", 10, ack="replicated")
         assert error.value.code == "not_replicated"
         with pytest.raises(HTTPError, match="403"):
             urlopen(Request(f"{url}/v1/boards", headers={"Origin": "http://localhost:3000"}))  # noqa: S310
@@ -80,4 +80,4 @@ def test_local_agent_keeps_its_boards_until_its_data_is_removed(tmp_path):
     paste(start_over, folder)
     with running(start, folder, url) as game:
         paste(create, folder)
-        assert scores(game, after=game.add("points", "dee", 1)) == [("ann", 30), ("dee", 1)]
+        assert scores(game, after=game.add("wins", "dee", 1)) == [("ann", 30), ("dee", 1)]

@@ -18,7 +18,8 @@ async def test_the_guide_leaves_one_row_that_survives_a_kill():
         return {row["member"]: row["score"] for row in entries}
 
     async with LocalRing(("eu",), settings={"ring": {"shards": 2}}) as ring:
-        cli, (script, shown) = Cli(ring["eu"]), fences(page("docs/guides/merge-accounts.md"))
+        cli = Cli(ring["eu"])
+        script, shown, *_recipes = fences(page("docs/guides/merge-accounts.md"))
         outputs = [await cli.says(*shlex.split(line)[1:]) for line in script.body.splitlines()]
         preview, merged = (re.sub(r"week:\d+-W\d+", "week:2026-W49", each) for each in outputs[-2:])
         assert_shown(shown.body + "Nothing was changed.", preview)

@@ -22,12 +22,13 @@ from agent.shards import shard_of
 from cluster.local_ring.agent import free_port
 from cluster.testing.ring import Ring
 from tests.integration.fixtures.payout_rig import Job, Review
-from tests.unit.documents import fences, page
+from tests.unit.documents import fences, page, sections
 
 
 @pytest.fixture(scope="module")
 def guide():
-    source = "".join(block.body for block in fences(page("docs/guides/play-limits.md")))
+    sign_in = sections(page("docs/guides/merge-accounts.md"), 2)["Keep limits on play"]
+    source = "".join(block.body for block in fences(page("docs/guides/play-limits.md") + sign_in))
     exec(source, names := {})  # noqa: S102
     return SimpleNamespace(**names)
 

@@ -16,6 +16,25 @@ from tests.unit.documents import differences, fences, page, sections
 
 WAIT_S, POLL_S = 60.0, 0.05
 READY = '{"ready":true,"reasons":[]}'
+# A retraction and a ban with the operator's token, and their effect in the other region.
+MODERATION = """
+```sh
+at=$(date -u +%Y-%m-%dT%H:%M:%SZ)
+tallyring board define race --rule best --keep-results \\
+  --window season:s1,start=2026-01-01T00:00:00Z,end=2036-01-01T00:00:00Z
+tallyring score race ann 900 --key heat-1 --at $at
+tallyring score race ann 700 --key heat-2 --at $at
+tallyring score race eve 999 --key heat-1 --at $at
+tallyring retract race ann heat-1
+tallyring ban eve --reason "bot"
+```
+```sh
+curl -s http://127.0.0.1:7402/v1/boards/race/entries -H "Authorization: Bearer $TALLYRING_TOKEN"
+```
+```json
+{"total": 1, "entries": [{"rank": 1, "member": "ann", "score": 700, "…": "…"}], "…": "…"}
+```
+"""
 
 
 class Reader:
@@ -58,7 +77,7 @@ class Reader:
 def test_quick_start_and_tls(tmp_path):
     reader = Reader(tmp_path)
     credentials, configure, start_eu, start_us, *rest = reader.blocks(page("docs/quickstart.md"))
-    define, write, read, rank, moderate, read_top, top, token = rest
+    define, write, read, rank, token = rest
     reader.run(credentials + configure)
     with reader.agent(start_eu):
         reasons = ["writes: joining", f"seeds: waiting for 127.0.0.1:{reader.us}"]
@@ -71,8 +90,9 @@ def test_quick_start_and_tls(tmp_path):
             assert not first["entries"][0].get("duplicate")
             assert second["entries"][0]["duplicate"]
             assert differences(json.loads(rank), ranked) == []
+            moderate, read_top, top = reader.blocks(MODERATION)
             reader.run(moderate)
-            reader.repeat(read_top, top)  # as the page says
+            reader.repeat(read_top, top)
             reader.run(token)
 
     storage = sections(page("docs/internals/storage.md"), 2)

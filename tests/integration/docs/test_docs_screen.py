@@ -81,9 +81,7 @@ async def set_clocks(regions, now):
 
 @pytest.mark.asyncio(loop_scope="module")
 async def test_the_script_runs_on_a_new_board(api):
-    script = DEFINE + WRITE + SCREEN
-    for url in ("http://127.0.0.1:7401", "http://127.0.0.1:7402"):
-        script = script.replace(url, api.url)
+    script = (DEFINE + WRITE + SCREEN).replace("http://127.0.0.1:7401", api.url)
     lines = []
     await asyncio.to_thread(exec, script, {"print": lambda *words: lines.append(words)})
     assert lines[1] == ("  1. Ann Lee: 30 (winner)",)

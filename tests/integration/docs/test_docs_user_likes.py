@@ -15,7 +15,7 @@ from agent.shards import shard_of
 from cluster.testing.ring import Ring
 from tests.integration.fixtures.command_rig import Cli
 from tests.integration.fixtures.examples import run_example
-from tests.unit.documents import fences, page
+from tests.unit.documents import fences, page, sections
 
 PUZZLE_IDS = count(1000)
 
@@ -34,6 +34,7 @@ def ring():
 def guide_in(ring, region):
     """The guide's functions and `game`, for a backend in this region."""
     text, _ = page("docs/guides/counters-and-likes.md").split("## Count views per day")
+    text += sections(page("docs/guides/merge-accounts.md"), 2)["Keep likes"]
     source = "".join(block.body for block in fences(text) if block.info == "python")
     names = run_example(source, ring.client(region, timeout_s=60, after_s=30))
     ring.converge()

@@ -30,6 +30,7 @@ RIGHT_RESULTS = {
         "docs/guides/prizes.html#remove-a-cheater",
     ),
     "time zone": ("docs/guides/boards.html",),
+    "timezone": ("docs/guides/boards.html",),
     "lost disk": ("docs/operations/runbook.html#recover-from-a-lost-disk",),
     "rank=True": ("client/README.html", "README.html#first-write-and-read"),
     "gossip.poke_s": ("docs/reference/configuration.html",),

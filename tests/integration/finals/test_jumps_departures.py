@@ -64,4 +64,4 @@ async def test_planted_cheaters(tmp_path, order, percent):
     flagged = {name for name, best in expected.items() if best is not None}
     figures = len(flagged & planted), len(flagged - planted), len(expected) - len(flagged)
     row = " | ".join(f"{each:,}" for each in (response["reviewed"], *figures))
-    assert f" {percent / 100:g} | {row} |" in page("docs/guides/prizes.md")
+    assert f" {percent / 100:g} | {row} |" in page("docs/reference/final-standings.md")

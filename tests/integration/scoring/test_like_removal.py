@@ -1,4 +1,4 @@
-"""`remove-likes` in two regions: each row of the table in concurrent-updates.md."""
+"""`remove-likes` in two regions: the outcomes in concurrent-updates.md."""
 
 import shlex
 from collections import Counter
