@@ -6,8 +6,7 @@ copy or for one that it has fetched, and a majority of equal votes certifies. Tw
 an agent, so a version has one content, whether or not it turns out to be unanimous. This applies to
 version 0, and to the revision that ends a timed review.
 
-If all agents have voted and no list has a majority, the list with the most votes wins. An agent
-that only one shard cannot reach is left out in all shards, provided that each keeps a majority.
+An agent that only one shard cannot reach is left out in all shards, if each keeps a majority.
 
 The concurrent outcomes are listed in docs/reference/final-standings.md.
 """
