@@ -45,6 +45,7 @@ LOADS["25 million, `--estimates`"] = Workload(25 * 10**6, estimates=True, detail
 @pytest.mark.parametrize("text", LOADS)
 def test_the_page_has_the_table(text: str) -> None:
     found = size_of(LOADS[text], measured_costs())
+    assert LOADS[text].details == bool(found.reader_processes), "as `ring init` sets them"
     numbers = found.shards, found.receiver_processes, found.reader_processes, found.redis_servers
     numbers += f"{found.cores:.1f}", found.machines
     row = (text, f"{found.results_a_s:,.0f}", *numbers, gigabytes(found.redis_bytes))
@@ -54,13 +55,9 @@ def test_the_page_has_the_table(text: str) -> None:
     )
 
 
-@pytest.mark.parametrize("text", ["100,000", "1 million", "25 million"])
-def test_the_readme_has_the_plans(text):
-    plan = size_of(replace(LOADS[text], estimates=text == "25 million"), measured_costs())
-    assert LOADS[text].details == bool(plan.reader_processes), "as `ring init` sets them"
-    row = text, f"{plan.results_a_s:,.0f}", f"{plan.cores:.1f}"
-    row += gigabytes(plan.redis_bytes), gigabytes(plan.disk_bytes)
-    assert f"| {' | '.join(map(str, row))} |" in page("README.md")
+def test_the_readme_has_the_plan_for_the_design_load():
+    plan = size_of(LOADS["25 million, `--estimates`"], measured_costs())
+    assert f" {plan.cores:.0f} cores and {plan.redis_bytes / 1e9:.0f} GB " in page("README.md")
 
 
 def test_the_published_costs_and_limits_are_those_of_the_plan():

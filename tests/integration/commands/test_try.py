@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 
 import pytest
 from click.testing import CliRunner
+from tallyring import Client
 
 from cluster.cli import main
 from cluster.local_ring.ring import LocalRing
@@ -119,19 +120,29 @@ def check_readme(eu: str, us: str, folder: Path) -> None:
     assert '"board":"weekly"' in paste(setup + define + read, folder)
 
 
-def check_readme_screen(first: str, second: str, folder: Path) -> None:
-    example, shown = fences(sections(page("README.md"), 2)["A game screen in one request"])
-    code, count = re.subn(r"Client\(\[.*?\]\)", f"Client({[first, second]})", example.body)
-    assert count == 1
-    command = [sys.executable, "-c", code]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
-    for output in (done.stdout.replace(" \n", "\n"), shown.body):
-        assert re.fullmatch(
-            r"1 \w+ \S+ \d+ gold\n2 \w+ \S+ \d+ gold ▲+\n3 \w+ \S+ \d+ gold [▲▼]+\n"
-            r"friends: \[('\w+'(, )?){3}\]\ncountry: \d of 5\n"
-            r"division: \d of 6 minor\nyesterday: \d+ of 24 silver\n",
-            output,
-        ), output + done.stderr
+def check_sample_screen(url: str) -> None:
+    """The sample game has profiles, bands, moves since yesterday, groups and final standings."""
+    ada = {"board": "trophies", "member": "ada"}
+    with Client(url) as game:
+        top, friends, country, division, reward = game.read(
+            [
+                {"board": "trophies", "limit": 3, "profiles": True, "compare": "yesterday"},
+                {"board": "trophies", "members": ["ada", "ben", "zoe"]},
+                ada | {"group": "country"},
+                ada | {"group": "league", "window": "day"},
+                ada | {"window": "previous:day", "final": True},
+            ]
+        )
+    assert [(row.rank, row.band) for row in top] == [(1, "gold"), (2, "gold"), (3, "gold")]
+    assert all(row.profile.name for row in top)
+    first, second, third = (row.compared_rank for row in top)
+    assert first == 1
+    assert second > 2
+    assert third not in (None, 3)
+    assert {row.member for row in friends.entries} == {"ada", "ben", "zoe"}
+    assert country.total == 5
+    assert (division.total, division.tier) == (6, "minor")
+    assert (reward.total, reward.band) == (24, "silver")
 
 
 def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None:
@@ -145,8 +156,8 @@ def test_two_regions_live_until_their_terminal_is_closed(tmp_path: Path) -> None
         write, read, client = commands.split("\n", 2)
         eu, us = console.strip().rstrip("/"), read.rpartition(" ")[2].strip()
         # These are not repeated: the banner means that both regions have all sample data.
-        check_readme_screen(us, eu, tmp_path)
-        check_readme_screen(eu, us, tmp_path)
+        check_sample_screen(us)
+        check_sample_screen(eu)
         shell(f"cat {shlex.quote(str(tmp_path / 'opened'))}", console.strip())
 
         check_readme(eu, us, checkout_in(tmp_path))
