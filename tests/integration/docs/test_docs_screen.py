@@ -27,7 +27,7 @@ COUNTRIES = {"ann": "DE", "bob": "MX", "cy": "DE", "dee": "US", "eli": "US"}
 LAST_WEEK = {"ann": 500, "bob": 400, "cy": 300, "dee": 200, "eli": 100}
 PAID = [("ann", 100), ("bob", 20), ("cy", 20)]
 PRIZES = page("docs/guides/prizes.md")
-_, FINAL, FINAL_OUTPUT, _ = fences(sections(PRIZES, 2)["Read the final standings"])
+_, FINAL, FINAL_OUTPUT = fences(sections(PRIZES, 2)["Read the final standings"])
 
 
 def blocks(info):
