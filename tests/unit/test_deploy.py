@@ -182,7 +182,8 @@ def test_the_reader_unit_has_a_valid_command_and_the_agents_sandbox():
 
 
 def test_the_page_shows_configurations_that_an_agent_takes() -> None:
-    (redis,) = (f.body for f in fences(page("docs/operations/install.md")) if f.info == "toml")
+    section = sections(page("docs/operations/redis.md"), 2)["External server"]
+    (redis,) = (f.body for f in fences(section) if f.info == "toml")
     documented = {"agent": {"region": "eu"}, "ring": {"name": "a", "secret_file": "ring.secret"}}
     parse(documented | tomllib.loads(redis), Path("/etc/tallyring"), {})
 

@@ -2,6 +2,7 @@
 
 No registry is contacted. .ci/run provides OLDEST_WHEELS, a folder with the oldest versions that
 client/pyproject.toml allows, and OLDEST_TSC, the oldest TypeScript that the README names.
+The recipe for Git needs a package index, and runs in tests/integration/docs/test_docs_install.py.
 """
 
 import os
@@ -12,8 +13,8 @@ import pytest
 import pytest_asyncio
 
 from tests.integration.fixtures.node_rig import needs_node
-from tests.integration.fixtures.packages_rig import commit_all, files_of, shell
-from tests.unit.documents import ROOT, fences, page, sections
+from tests.integration.fixtures.packages_rig import check_python_package, copy_clients, shell
+from tests.unit.documents import fences, page, sections
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 WHEELS, TSC = os.environ.get("OLDEST_WHEELS"), os.environ.get("OLDEST_TSC")
@@ -83,12 +84,6 @@ def examples(readme, language, url=""):
     return text.replace("http://127.0.0.1:7401", url).replace("http://127.0.0.1:7402", url)
 
 
-def copy_clients(checkout):
-    ignored = shutil.ignore_patterns("build", "*.egg-info", "__pycache__", "node_modules")
-    shutil.copytree(ROOT / "client", checkout / "client", ignore=ignored)
-    return checkout
-
-
 async def install(heading, built, folder, **variables):
     """Build in a copy of the checkout, delete that, and install in `folder / "project"`."""
     checkout, project = copy_clients(folder / "checkout"), folder / "project"
@@ -113,14 +108,6 @@ async def python_project(project):
     }
 
 
-async def check_python_package(project):
-    await shell("venv/bin/python -c 'import tallyring.redis'", project)
-    (packages,) = project.glob("venv/lib/*/site-packages")
-    assert files_of(packages / "tallyring") == files_of(ROOT / "client/tallyring")
-    licenses = packages.glob("tallyring_client-*/licenses/LICENSE")
-    assert [path.read_text() for path in licenses] == [page("LICENSE")]
-
-
 @needs_wheels
 async def test_the_wheel_runs_the_readme_in_a_new_environment(api, tmp_path):
     project = tmp_path / "project"
@@ -130,14 +117,6 @@ async def test_the_wheel_runs_the_readme_in_a_new_environment(api, tmp_path):
     await shell("pip uninstall --yes redis hiredis", project, **variables)  # they are optional
     (project / "example.py").write_text(examples("client/README.md", "python", api.url))
     assert "not_ranked" in await shell("python example.py", project, **variables)
-
-
-@needs_wheels
-async def test_git_url_installs_the_python_client(tmp_path):
-    project, script = tmp_path / "project", fences(RECIPES["Python client"])[0].body
-    variables = await python_project(project)
-    await shell(await commit_all(copy_clients(tmp_path / "checkout"), script), project, **variables)
-    await check_python_package(project)
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -1,4 +1,4 @@
-"""The server recipes of docs/operations/install.md work outside the checkout.
+"""The recipes of docs/operations/install.md work outside the checkout.
 
 They install the pinned dependencies from pip's configured package index. The container image is
 tested in tests/integration/machines/test_image.py.
@@ -15,16 +15,25 @@ import sysconfig
 import tomllib
 from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager, suppress
+from importlib.metadata import distributions
 from pathlib import Path
 from zipfile import ZipFile
 
 import aiohttp
 import pytest
 import pytest_asyncio
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from cluster.local_ring.agent import free_port, release_ports
 from tests.integration.docs.test_docs_recipes import scripts
-from tests.integration.fixtures.packages_rig import files_of, shell
+from tests.integration.fixtures.packages_rig import (
+    check_python_package,
+    commit_all,
+    copy_clients,
+    files_of,
+    shell,
+)
 from tests.unit.documents import ROOT, page
 from tests.waiting import eventually
 
@@ -37,6 +46,8 @@ PIP = {name: value for name, value in os.environ.items() if name.startswith("PIP
     "PIP_BUILD_CONSTRAINT": str(ROOT / "constraints.txt"),
     "PIP_COMPILE": "0",  # most modules are never imported
 }
+# A user's pip has no constraints except those that the recipe passes.
+UNCONSTRAINED_PIP = {name: value for name, value in PIP.items() if name != "PIP_CONSTRAINT"}
 ISOLATED = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
 
 
@@ -67,11 +78,32 @@ def wheel_environment(tmp_path_factory, *other_packages):
     return venv
 
 
+def assert_tested_versions(venv):
+    """Every dependency in a virtual environment has the version that constraints.txt pins."""
+    lines = [line for line in page("constraints.txt").splitlines() if not line.startswith("#")]
+    pins = {
+        canonicalize_name(pin.name): str(pin.specifier)
+        for pin in map(Requirement, lines)
+        if pin.marker is None or pin.marker.evaluate()
+    }
+    (packages,) = venv.glob("lib/*/site-packages")
+    installed = {
+        canonicalize_name(package.name): f"=={package.version}"
+        for package in distributions(path=[str(packages)])
+    }
+    # pip and setuptools come with the environment.
+    dependencies = installed.keys() - {"pip", "setuptools", "tallyring", "tallyring-client"}
+    assert "msgspec" in dependencies
+    assert {name: installed[name] for name in dependencies if installed[name] != pins[name]} == {}
+
+
 async def install(script, folder):
     """Run a recipe, and check that it installs the whole server. Returns the program's path."""
     venv = folder / "venv"
     script = script.removeprefix("sudo ").replace("/opt/tallyring", str(venv))
-    await shell(script.replace("/usr/local/bin", str(folder)), folder, **PIP)
+    script = script.replace("/usr/local/bin", str(folder))
+    await shell(script, folder, **UNCONSTRAINED_PIP, TMPDIR=str(folder))
+    assert_tested_versions(venv)
     (packages,) = venv.glob("lib/*/site-packages")
     for name in ("agent", "cluster"):
         missing = files_of(ROOT / name) - files_of(packages / name)
@@ -145,12 +177,28 @@ async def test_wheel_serves_the_sample_game_console_and_openapi(tallyring, tmp_p
         assert served["paths"] == json.loads(page("docs/reference/openapi.json"))["paths"]
 
 
+async def test_git_recipe_installs_the_server_with_tested_versions(tmp_path_factory, tmp_path):
+    (recipe,) = scripts(PAGE, "From a Git URL")
+    await install(await commit_all(copy_sources(tmp_path_factory.mktemp("src")), recipe), tmp_path)
+
+
+async def test_git_recipe_installs_the_client_with_tested_versions(tmp_path_factory, tmp_path):
+    recipe, _ = scripts(PAGE, "Python client")
+    repository = copy_clients(tmp_path_factory.mktemp("src"))
+    shutil.copy(ROOT / "constraints.txt", repository)
+    script = f"python3 -m venv venv\n. venv/bin/activate\n{await commit_all(repository, recipe)}"
+    await shell(script, tmp_path, **UNCONSTRAINED_PIP)
+    assert_tested_versions(tmp_path / "venv")
+    await check_python_package(tmp_path)
+
+
 async def test_local_agent_page_installs_the_server_and_the_client(tmp_path):
     (installation,) = scripts("docs/local-agent.md", "Install")
     checkout = copy_sources(tmp_path)
     ignored = shutil.ignore_patterns("__pycache__", "typescript", "*.egg-info")
     shutil.copytree(ROOT / "client", checkout / "client", ignore=ignored)
-    await shell(installation, checkout, **PIP)
+    await shell(installation, checkout, **UNCONSTRAINED_PIP)
+    assert_tested_versions(checkout / ".venv")
     assert VERSION in await shell(".venv/bin/tallyring --version", checkout)
     await shell(".venv/bin/python -c 'from tallyring import Client'", checkout)
 
