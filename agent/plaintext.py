@@ -1,4 +1,8 @@
-"""Plain HTTP stays on loopback, unless `tls.allow_plaintext` is set."""
+"""Plain HTTP stays on loopback, unless `tls.allow_plaintext` is set.
+
+An agent cannot tell a private network from a public one, so it treats all other addresses alike.
+Redis is exempt: its traffic stays in the region, and the bundled servers have no certificate.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 An embedded Valkey serves all of them, and has a process of its own as well. This process holds no
 data and has no port. When it ends, however it does, the others end with it. A single agent without
 readers needs no supervisor, and runs in this process.
+
+Readers run here because separate services drift apart in their tokens, certificates and Redis.
 """
 
 from __future__ import annotations

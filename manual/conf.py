@@ -1,4 +1,8 @@
-"""Sphinx's settings. The source folder is the root of the repository."""
+"""Sphinx's settings. The source folder is the root of the repository.
+
+Sphinx's MyST parser follows CommonMark, as GitHub does, so the pages render alike in both. MkDocs
+uses Python-Markdown, which nests lists differently.
+"""
 
 project = "Tallyring"
 extensions = ["myst_parser", "manual.navigation", "manual.links", "manual.search"]

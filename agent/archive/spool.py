@@ -5,6 +5,9 @@
     SEQUENCE.K-of-N.RANDOM.spool1   a segment: per commit, a line "CRC-32 JSON" of a `Record`
 
 The suffix is the format's version. A segment never changes once it is sealed.
+
+The journal cannot serve as the spool: it omits entries that changed nothing, and keeping it while
+the store is unreachable would delay flushes and erasures.
 """
 
 from __future__ import annotations

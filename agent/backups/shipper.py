@@ -2,6 +2,9 @@
 
 Pieces wait in memory, so a slow store neither blocks writes nor keeps erased names on this disk.
 Whatever interrupts the sequence of commits ends all chains, and the schedule then starts another.
+
+Keeping the journal's files instead would need a limit on disk use, and would delay erasures. An
+idle shard uploads empty pieces, because its backup would otherwise look as if it had stopped.
 """
 
 from __future__ import annotations

@@ -4,6 +4,10 @@ Immutable, so that the writer, the projector and the API may hold one while a ne
 A definition's cell is (generation x 2**32 + version, hybrid time, body), one per writing agent; the
 greatest is in force. Within a generation versions rise by one, and a definition written together
 with a reset belongs to the new generation, so it wins over every change of the old one.
+
+A definition also lists the versions that its writer had seen. A losing version on that list was
+replaced deliberately, and any other is reported as overruled. The list must fit into the cell, so a
+very old version can drop off it and then be reported too.
 """
 
 from __future__ import annotations

@@ -22,6 +22,9 @@ key carries this fact because every copy of a tombstone, including a backup's, h
 What belongs to a name is what stands under it as a member, as an actor, or as a candidate.
 On an item board only actors are people. Each cell shows by itself whether it is an item's, so that
 the outcome does not depend on whether the definition arrived first.
+
+One trace remains in final standings whose ties are ordered by name: if an erased row is tied with
+its neighbors, the erased name sorted between theirs.
 """
 
 from __future__ import annotations

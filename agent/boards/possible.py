@@ -13,6 +13,10 @@ with the peer that sent it, where that is known, and the incarnation that it is 
 value is (0, 0, major, minor and body) until an operator has seen to it, then (1, time, nothing).
 
 No board has such a space or the kind `?`, so agents only store and forward the cell.
+
+Rejecting the message instead would block replication. All agents must apply the same bounds, so all
+must be upgraded before a bound is raised. The check is no defense against a holder of the ring
+secret, who can still write the largest valid value.
 """
 
 from __future__ import annotations

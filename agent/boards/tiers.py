@@ -1,4 +1,8 @@
-"""Tiers of a league: their definition, and who moves up or down in a division."""
+"""Tiers of a league: their definition, and who moves up or down in a division.
+
+Promotions are scaled by a division's seats, without the gaps of members that have moved elsewhere.
+Otherwise a division with only 10 of its 30 members left could promote them all.
+"""
 
 from __future__ import annotations
 

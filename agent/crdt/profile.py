@@ -5,6 +5,8 @@
 A deletion has an empty body, so at equal times it loses to any profile. The concurrent
 outcomes are in docs/reference/concurrent-updates.md.
 The encoding is frozen: tests/unit/test_profiles.py.
+
+If the name and the data were separate cells, a read could see the new name with the old data.
 """
 
 from __future__ import annotations

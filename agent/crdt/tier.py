@@ -20,6 +20,9 @@ and a `since` of 1 ms before the first window that it applies to. It therefore l
 own result of the window before.
 
 The encodings are frozen.
+
+The cell is also written for a member who stays in its tier. Otherwise the revision of an older
+window would override the outcome of a later one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Tells systemd when a service of `Type=notify` has started. See sd_notify(3)."""
+"""Tells systemd when a service of `Type=notify` has started. See sd_notify(3).
+
+An agent has started once it responds to requests, not once it has reached a seed. Otherwise the
+first machine's installation would wait for the second's.
+"""
 
 from __future__ import annotations
 

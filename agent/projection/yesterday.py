@@ -3,6 +3,9 @@
 A copy is filled like any window, but does not follow the log: only erasures change it. It cannot be
 made again, so a restart or a take-over adopts it, and a rebuild of a board leaves it alone. It is
 taken only when this agent has the writes of all agents up to the time at which it became due.
+
+The set is copied gradually, because Redis's COPY would block the server. The copy is therefore not
+of one exact instant, which would need a third set.
 """
 
 from __future__ import annotations

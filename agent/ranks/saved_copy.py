@@ -3,6 +3,8 @@
 Each shard leaves a `Seal` in the server after its database is final (agent/startup/saved_ranks.py).
 The server is saved only if every shard did. The copy has its watermarks under another name, so no
 rank is served from it until a shard has compared its seal with its database.
+
+The copy omits the identity marker, which in a file would be rolled back together with the database.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 A reader names the version that it has, and gets the differences from that version to the newest.
 Shard 0 remembers a few recent versions and nothing about its readers, so it never waits for one.
 Any other version gets everything.
+
+If a reader followed shard 0's log as a peer does, a new reader would have to scan the whole log.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Groups are validated before the board's rule runs, so a rejected entry changes nothing. The rule
 itself knows nothing about them, and never sees an entry that only names groups.
+
+An entry writes its group even if that is unchanged, or an earlier change in another region would
+win over it. Assigning divisions by a hash would need no state, but could not limit their size.
 """
 
 from __future__ import annotations

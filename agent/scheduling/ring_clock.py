@@ -4,6 +4,8 @@ What it says where clocks differ, and when a time is confirmed: docs/operations/
 jump all of that is forgotten. A jump is whatever takes the machine's clock and its monotonic clock
 more than a minute apart: NTP or an operator sets it, or the machine was suspended. A virtual
 machine that was paused shows none; it is behind then, which closes nothing too early.
+
+Agents send each other their uncorrected time, so that corrections cannot feed back into each other.
 """
 
 from __future__ import annotations

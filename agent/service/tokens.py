@@ -2,6 +2,9 @@
 
 The tokens file (docs/operations/security.md) is reloaded once per second. An empty file revokes all
 tokens. If it is unreadable or invalid, the previous tokens stay valid and an alarm is raised.
+
+A reader's copy of the file can be outdated, so it forwards the token's hash with each write, and
+the shard checks it again. The name would not be enough, because a rotated token keeps its name.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ lanes, and the thread commits one lane's queued operations as a batch (group com
 listeners are notified only after the commit.
 
 The lanes keep small writes from queueing behind a series of large batches.
+
+Splitting a large batch would shorten that wait further, but it would no longer be atomic. Because
+of the lanes, concurrent requests may commit in another order than they arrived.
 """
 
 from __future__ import annotations

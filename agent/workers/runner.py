@@ -1,4 +1,8 @@
-"""The agent's side of a worker: starts it, serves its calls, watches its progress and ends it."""
+"""The agent's side of a worker: starts it, serves its calls, watches its progress and ends it.
+
+Progress is measured as CPU time. A fixed limit that suits a flush would kill a large upload, and a
+heartbeat thread would continue while the work hangs. CPU time does not reveal an endless loop.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""One agent of a local ring: its process, files and addresses."""
+"""One agent of a local ring: its process, files and addresses.
+
+Agents start from a fork server, which saves importing the code for each. Modules must therefore not
+generate random state at import time, which all agents would share.
+"""
 
 from __future__ import annotations
 

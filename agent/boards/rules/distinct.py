@@ -5,6 +5,10 @@ Each actor has a causal-length flag, so a like can be taken back, and actors can
 In a range or a sliding window, the newest bucket in which an actor acted decides. An unlike that
 finds no flag in its bucket writes an UNLIKE cell. That is not a flag, because the member must stay
 unranked in the bucket's own window. It names the actor only by its hash.
+
+Unlike an observed-remove set, a flag needs one small cell per actor, and lets a region remove a
+like that it never saw. Finding an actor's likes scans the board, because an index by actor would
+add a write to every like.
 """
 
 from __future__ import annotations

@@ -15,6 +15,9 @@ A member has one adjustment, which a merge or a rewind replaces with a correctio
 key ends in the `Basis` of the adjustment that it stands for. On `best` and `latest` boards, the
 key of a rewind, or of a merge after one, ends in the earliest date of past rows that still count.
 The suffixes are frozen: tests/unit/test_transfers.py.
+
+What a total includes is decided when it is written. If reads applied the table, a score would no
+longer be a plain sum of cells, which the stored totals rely on.
 """
 
 from __future__ import annotations

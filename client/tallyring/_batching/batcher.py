@@ -8,6 +8,9 @@ an unreachable region. After any other failure, its calls are sent alone with th
 as is each call whose part of the batch failed. So they get their own errors and retries.
 
 A call is never resent while its batch is pending: a write would be reported as a duplicate.
+
+A multiplexed connection would also save the cost of requests, but it is a second protocol that
+proxies must pass.
 """
 
 from __future__ import annotations

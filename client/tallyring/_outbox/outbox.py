@@ -1,4 +1,8 @@
-"""The outbox: a bounded queue of entries in an SQLite file that processes share, or in memory."""
+"""The outbox: a bounded queue of entries in an SQLite file that processes share, or in memory.
+
+A machine's workers share one file. With a file each, an unlike could be sent before its like, and
+after a restart with fewer workers some files would have no owner.
+"""
 
 from __future__ import annotations
 
