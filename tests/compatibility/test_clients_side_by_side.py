@@ -28,6 +28,7 @@ class Subject:
     def __init__(self, language, tree, folder):
         self._language, self._tree, self.folder = language, tree, folder
         self.log = ""
+        self._hosts = installed_hosts()  # here, because an installation can take over HUNG_S
         folder.mkdir()
 
     async def run(self, program, *urls, variables=None, beside=None, **options):
@@ -64,7 +65,7 @@ class Subject:
             for name, value in os.environ.items()
             if not name.lower().endswith("_proxy") and not name.startswith("SSL_CERT_")
         }
-        path = os.pathsep.join(map(str, [self._tree / "client", installed_hosts()]))
+        path = os.pathsep.join(map(str, [self._tree / "client", self._hosts]))
         return inherited | {"PYTHONPATH": path, "CLIENT_TREE": str(self._tree)}
 
 
