@@ -286,7 +286,7 @@ def test_generated_reference_is_current(name: str) -> None:
 
 
 def test_the_documented_acl_is_the_tested_one() -> None:
-    assert f">PASSWORD {ACL_RULES}\n" in page("docs/operations/install.md")
+    assert f">PASSWORD {ACL_RULES}\n" in page("docs/operations/redis.md")
 
 
 def test_operations_pages_need_no_checkout() -> None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-from tests.unit.documents import ROOT, page, pages, prose, ticked
+from tests.unit.documents import ROOT, page, pages, prose, sections, ticked
 
 Problems = Iterator[str]
 _LINK = re.compile(r"\[[^]]*\]\(([^)\s]+)\)")
@@ -82,7 +83,6 @@ def test_pages_that_the_product_names_exist() -> None:
         for link in re.findall(r"docs/[\w/-]+\.md(?:#[\w-]+)?", path.read_text())
     }
     assert "docs/operations/security.md#tls" in links
-    links.add("docs/operations/tls.md")  # which agents up to 0.8.0 print
     assert list(broken_links(" ".join(f"[]({link})" for link in sorted(links)), ROOT)) == []
 
 
@@ -90,6 +90,17 @@ def test_index_links_to_every_page() -> None:
     docs = ROOT / "docs"
     linked = {docs / link for link in _LINK.findall((docs / "README.md").read_text())}
     assert set(docs.rglob("*.md")) - linked == {docs / "README.md"}
+
+
+def test_first_game_is_short_and_each_page_leads_to_the_next() -> None:
+    steps = sections(page("docs/README.md"), 2)["Your first game"]
+    paths = [ROOT / "docs" / link for link in _LINK.findall(steps)]
+    for path, following in pairwise(paths):
+        last_paragraph = path.read_text().rpartition("\n\n")[2]
+        assert following in {(path.parent / to).resolve() for to in _LINK.findall(last_paragraph)}
+    readme_words = len(page("README.md").split())
+    assert readme_words <= 800
+    assert readme_words + sum(len(path.read_text().split()) for path in paths) <= 10_000
 
 
 def test_a_broken_link_is_noticed() -> None:
