@@ -79,7 +79,7 @@ def _default(value: object) -> str:
 
 
 def _signature(name: str, function: Function) -> str:
-    """A signature as a code block, with a comment where the keyword-only arguments begin."""
+    """A signature as a code block."""
     arguments, previous = [], None
     for each in parameters_of(function):
         if each.kind is each.KEYWORD_ONLY and previous not in (each.kind, each.VAR_POSITIONAL):
@@ -90,10 +90,7 @@ def _signature(name: str, function: Function) -> str:
         previous = each.kind
     text = f"{name}({', '.join(arguments)})"
     if previous is Parameter.KEYWORD_ONLY or len(text) > LINE_CHARS_MAX:
-        comment = "  # the rest are keyword-only"
-        lines = (
-            f"    {each},{comment * bool(re.match(r'[*](?![*])', each))}\n" for each in arguments
-        )
+        lines = (f"    {each},\n" for each in arguments)
         text = f"{name}(\n{''.join(lines)})"
     return f"```python\n{text}\n```"
 

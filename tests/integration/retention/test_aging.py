@@ -1,7 +1,7 @@
 """Two regions run a game for two years. With retention set, the second year adds no list files.
 
 Each week has a league, a reviewed day, a tournament that is deleted, an erasure and a backup.
-`pytest -s` prints the growth that docs/operations/retention.md reports.
+`pytest -s` prints the growth of the files.
 """
 
 import sqlite3
