@@ -82,6 +82,7 @@ async def test_one_region_grows_without_a_failed_write(tmp_path, monkeypatch):
     old, new = (f"http://127.0.0.1:{port}" for port in ports.values())
     (tmp_path / "ring.secret").write_text("a secret of at least thirty-two characters")
     (tmp_path / "ring.secret").chmod(0o600)
+    (tmp_path / "store").mkdir()
     (tmp_path / "eu.toml").write_text(
         f'[agent]\nname = "eu"\nregion = "eu"\nlisten = "127.0.0.1:{ports["7401"]}"\n'
         'data_dir = "eu"\n[ring]\nname = "game"\nsecret_file = "ring.secret"\n'
