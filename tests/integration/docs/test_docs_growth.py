@@ -74,20 +74,24 @@ async def keeps_backing_up(url, store):
     await eventually(newest_backup_shards, equals=4, poll_s=0.2)
 
 
+def prepare_first_agent(folder, port):
+    (folder / "ring.secret").write_text("a secret of at least thirty-two characters")
+    (folder / "ring.secret").chmod(0o600)
+    (folder / "store").mkdir()
+    (folder / "eu.toml").write_text(
+        f'[agent]\nname = "eu"\nregion = "eu"\nlisten = "127.0.0.1:{port}"\n'
+        'data_dir = "eu"\n[ring]\nname = "game"\nsecret_file = "ring.secret"\n'
+        '[redis]\nurl = "embedded"\n[backup]\nto = "store"\n[archive]\nenabled = true\n'
+    )
+
+
 @pytest.mark.timeout(400)
 async def test_one_region_grows_without_a_failed_write(tmp_path, monkeypatch):
     monkeypatch.delenv("TALLYRING_RING_SHARDS", raising=False)
     add, split_new, compare, split_old, retire = (fence.body for fence in fences(SECTION))
     ports = {"7401": free_port(count=4), "7411": free_port(count=4)}
     old, new = (f"http://127.0.0.1:{port}" for port in ports.values())
-    (tmp_path / "ring.secret").write_text("a secret of at least thirty-two characters")
-    (tmp_path / "ring.secret").chmod(0o600)
-    (tmp_path / "store").mkdir()
-    (tmp_path / "eu.toml").write_text(
-        f'[agent]\nname = "eu"\nregion = "eu"\nlisten = "127.0.0.1:{ports["7401"]}"\n'
-        'data_dir = "eu"\n[ring]\nname = "game"\nsecret_file = "ring.secret"\n'
-        '[redis]\nurl = "embedded"\n[backup]\nto = "store"\n[archive]\nenabled = true\n'
-    )
+    prepare_first_agent(tmp_path, ports["7401"])
     operator, expected, is_over = Operator(tmp_path, ports), Counter(), asyncio.Event()
 
     async def write(clients):
