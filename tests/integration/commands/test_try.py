@@ -212,7 +212,7 @@ def test_kept_data_survives_a_restart_a_crash_and_a_restore(tmp_path: Path) -> N
     assert (kept / ".gitignore").read_text() == "*\n", "its secret is not to be committed"
 
     start = next(line for line in text.splitlines() if line.endswith("/eu/agent.toml"))
-    again = CliRunner().invoke(main, ["try", "--keep", str(kept)])
+    again = CliRunner(env={"PATH": os.defpath}).invoke(main, ["try", "--keep", str(kept)])
     assert again.exit_code == 1
     assert start in again.stderr.splitlines()
     tallyring, url = f"{sys.executable} -m cluster.cli", re.findall(r"http://[\w.:]+", text)[0]
