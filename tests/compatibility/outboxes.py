@@ -38,13 +38,19 @@ await game.close();
 """
 
 
-def record(tree, target):
+def queue(tree, target, entries, url, programs=(PYTHON, JAVASCRIPT)):
+    """Run a program with each of a source tree's clients, on that client's outbox in `target`."""
     client = tree / "client"
+    python, javascript = programs
     for name, folder, command in (
-        ("python-outbox", client, [sys.executable, "-c", PYTHON]),
-        ("node-outbox", client / "typescript", ["node", "--input-type=module", "-e", JAVASCRIPT]),
+        ("python-outbox", client, [sys.executable, "-c", python]),
+        ("node-outbox", client / "typescript", ["node", "--input-type=module", "-e", javascript]),
     ):
-        arguments = f"http://127.0.0.1:{free_port()}", target / name, json.dumps(ENTRIES)
+        arguments = url, target / name, json.dumps(entries)
         environment = os.environ | {"PYTHONPATH": str(client)}
         subprocess.run([*command, *arguments], cwd=folder, env=environment, check=True)
     (target / "python-outbox-lock").unlink(missing_ok=True)  # it holds no data
+
+
+def record(tree, target):
+    queue(tree, target, ENTRIES, f"http://127.0.0.1:{free_port()}")
