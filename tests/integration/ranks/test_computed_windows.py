@@ -77,6 +77,10 @@ async def test_sliding_windows_equal_a_model(
                 board, [row for row in said if day_of(row[2]) >= day_of(agent.at_ms) - 2]
             )
 
+        async def all_equal_the_model() -> None:
+            for board in ("points", "form", "speed", "last", "likes", "visits"):
+                await agent.serving(model(board), board, "last:3d")
+
         async with agent.projecting():
             for step in range(7):
                 agent.at_ms += random.choice((HOUR_MS, 9 * HOUR_MS, DAY_MS))
@@ -99,8 +103,7 @@ async def test_sliding_windows_equal_a_model(
                         said.append((board, name, at_ms, value))
                 if step == 3:
                     await agent.redis.flushall()
-                for board in ("points", "form", "speed", "last", "likes", "visits"):
-                    await agent.serving(model(board), board, "last:3d")
+                await all_equal_the_model()
             agent.ban("p03")
             await agent.serving(
                 {n: s for n, s in model("points").items() if n != "p03"}, "points", "last:3d"
@@ -108,7 +111,8 @@ async def test_sliding_windows_equal_a_model(
             agent.lift("p03")
             await agent.serving(model("points"), "points", "last:3d")
             agent.at_ms += 4 * DAY_MS  # nothing is written, and the window moves on all the same
-            await agent.serving({}, "points", "last:3d")
+            assert model("points") == {}
+            await all_equal_the_model()  # a stop during a computation would leave its key
         assert agent.projector.status().counts.rebuilds == 2
         assert await agent.redis.keys("*:new:*") == []
 
