@@ -33,6 +33,7 @@ from agent.startup.identity import (
     running_copy,
 )
 from agent.store.identity import Identity, random_id
+from agent.store.last_commit import has_last_commit
 from agent.store.schema import describe_error
 from agent.store.sqlite import SqliteStore
 from agent.store.token import STARTS_KEPT, Token, file_id, read_token, system_id, write_token
@@ -74,6 +75,7 @@ async def begin(
         boot=boot,
         answers=await confirmations(config, ring_secrets, ring, me),
         system=system_id(store.path),
+        may_lack_commits=not has_last_commit(folder, life),
         may_have_misread=ring.may_have_misread(config.name),
     )
     for name, response in evidence.answers.items():
@@ -101,6 +103,7 @@ async def begin(
         log("incarnation_retired", cause=cause, detail=detail)
     try:
         store.begin(boot.nonce, *start)
+        store.note_commits()
     except sqlite3.Error as error:
         raise StoreError(f"cannot write {store.path}: {describe_error(error)}") from error
     except OSError as error:

@@ -36,6 +36,7 @@ class Evidence:
     boot: the starting process. Its number is one above the database's.
     answers: the responses, by peer.
     system: identifies the running operating system; empty if that is unknown.
+    may_lack_commits: whether `has_last_commit` is false.
     may_have_misread: see `Ring.may_have_misread`.
     """
 
@@ -46,6 +47,7 @@ class Evidence:
     boot: Boot
     answers: Mapping[str, Answer]
     system: str = ""
+    may_lack_commits: bool = False
     may_have_misread: bool = False
 
     @property
@@ -59,12 +61,12 @@ class Evidence:
     def process_died(self) -> bool:
         """Whether only the previous process died, while its machine kept running.
 
-        The file then has everything that the process wrote. A copy that replaced the file may have
-        the same inode, so at least one peer must respond, because it would know of later writes.
+        The file then has everything that the process wrote. A snapshot of the file system restores
+        all local evidence, so at least one peer must respond, because it may know of later writes.
         """
         token = self.token
         same = token is not None and token.system == self.system != ""
-        return same and bool(self.confirmations)
+        return same and not self.may_lack_commits and bool(self.confirmations)
 
 
 class StartRecord(NamedTuple):

@@ -39,6 +39,7 @@ from agent.store.flush import SWEEP_ROWS, end_journal, recover
 from agent.store.identity import Identity, LastProcess
 from agent.store.journal import Changes, Journal, remove_unused
 from agent.store.key_index import KeyIndex
+from agent.store.last_commit import LastCommitNote
 from agent.store.lists.folder import ListFolder, lists_folder
 from agent.store.lists.marks import mark_unchanged
 from agent.store.lookup import columns_of
@@ -94,6 +95,7 @@ class SqliteStore:
         self._reserved_until = 0.0
         self._deleted_lsn = -1  # the lsn of the newest commit that deleted cells
         self._journal: Journal | None = None
+        self._last_commit: LastCommitNote | None = None
         # `_committing` serializes commits and sealing; `_viewing` briefly guards the view.
         self._committing, self._viewing = threading.RLock(), threading.Lock()
         self._is_closed = False
@@ -272,10 +274,13 @@ class SqliteStore:
             journal.begin(self.view.number + 1)
             self._journal = journal
         try:
-            self.tap.add(self._journal.append(changes), state)
+            encoded = self._journal.append(changes)
         except (OSError, StoreError):
             self.tap.note_failure()
             raise
+        if self._last_commit is not None:
+            self._last_commit.write(state.lsn)
+        self.tap.add(encoded, state)
 
     def _make_room(self) -> None:
         """Start the flush of a full memtable, and block while the memtables are too large.
@@ -546,6 +551,15 @@ class SqliteStore:
         self._old_journal, self._journal_problem = [], ""
         return boot
 
+    def note_commits(self) -> None:
+        """Let the next process resume after a crash: see last_commit.py. Call once, after `begin`.
+
+        Raises:
+            OSError: the note cannot be opened.
+        """
+        self._last_commit = LastCommitNote(self.path.parent, self.view.state.boot.nonce)
+        self._last_commit.write(self.view.state.lsn)
+
     def end(self) -> None:
         """Flush, and record a clean shutdown. This is the last write of a process.
 
@@ -572,6 +586,10 @@ class SqliteStore:
         self._tables.thread.shutdown()
         for segment in (*self._old_journal, *([self._journal.segment] if self._journal else [])):
             os.close(segment.file)
+        with self._committing:
+            if self._last_commit is not None:
+                self._last_commit.close()
+                self._last_commit = None
         self.lists.close()
         self._reader.close()
         self._tables.close()

@@ -88,6 +88,7 @@ def test_an_identity_is_kept_where_the_process_died_and_the_machine_did_not() ->
     for other, why in (
         (replace(killed, system="system 2"), "shut down cleanly"),
         (replace(killed, system="", token=replace(token, system="")), "shut down cleanly"),
+        (replace(killed, may_lack_commits=True), "shut down cleanly"),
         (replace(killed, answers={}), "shut down cleanly"),
         (replace(killed, answers={"us": SILENT}), "shut down cleanly"),
         (

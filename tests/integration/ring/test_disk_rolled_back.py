@@ -182,3 +182,32 @@ async def test_a_rolled_back_agent_on_a_new_url_resynchronizes(
         await ring.start("b")
         await show(session, ring, {"m": 110})
         await eventually(b_knows_new_url)
+
+
+@pytest.mark.parametrize("clean", [True, False], ids=["stopped", "killed"])
+async def test_a_copy_of_a_running_agent_does_not_reuse_commits_that_no_peer_has(
+    session: aiohttp.ClientSession, tmp_path: Path, clean: bool
+) -> None:
+    """Those commits return with a later copy, as they do when a backup is merged."""
+    async with LocalRing(("a", "b"), settings=SETTINGS) as ring:
+        await define(session, ring, SUM)
+        await add(session, ring["a"], "m", 60)
+        await show(session, ring, {"m": 60})
+        await ring.stop("b")
+        await asyncio.to_thread(disks.copy_disk, ring["a"], tmp_path / "earlier")
+        await add(session, ring["a"], "m", 40)
+        await asyncio.to_thread(disks.copy_disk, ring["a"], tmp_path / "later")
+        if clean:
+            await ring.stop("a")
+        else:
+            ring.kill("a")
+        await asyncio.to_thread(disks.roll_back, ring["a"], tmp_path / "earlier")
+        await ring.start("b")
+        await ring.start("a")
+        await add(session, ring["a"], "m", 10)
+        await show(session, ring, {"m": 70})
+
+        await ring.stop("a")
+        await asyncio.to_thread(disks.roll_back, ring["a"], tmp_path / "later")
+        await ring.start("a")
+        await show(session, ring, {"m": 110})
