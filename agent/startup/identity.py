@@ -61,8 +61,8 @@ class Evidence:
     def process_died(self) -> bool:
         """Whether only the previous process died, while its machine kept running.
 
-        The file then has everything that the process wrote. A snapshot of the file system restores
-        all local evidence, so at least one peer must respond, because it may know of later writes.
+        The file then has everything that the process wrote. A snapshot with the machine's memory
+        restores all local evidence, so at least one peer must respond: it may know of later writes.
         """
         token = self.token
         same = token is not None and token.system == self.system != ""

@@ -1,57 +1,71 @@
-"""Notes a process's last commit outside its database, to tell a crash from a restored copy.
+"""Notes a process's last commit outside its disk, to tell a crash from a rollback.
 
-A copy of a running agent's database looks like the result of a crash, and can have the same inode.
-Peers know of the later commits only if they have received them, but a backup may have them too.
+A snapshot of a running agent's disk looks like the result of a crash. Peers know of the later
+commits only if they have received them, but a backup may have them too.
 
-The note is in the lock file. It is not synced, because it is used only while the machine keeps
-running. It includes the time of its own writing, which the change time of a copy does not match.
+The note is in shared memory, which no snapshot of a disk restores. It lasts until the machine
+reboots. Without a note, an agent takes a new incarnation after a crash, which is always safe.
 """
 
 from __future__ import annotations
 
 import os
-import struct
-import time
+import zlib
 from contextlib import suppress
 from pathlib import Path
 
 from agent.store.identity import LastProcess
-from agent.store.lock import LOCK
 
-_NOTE = struct.Struct(">QQQ")  # the process's nonce, the lsn, and the time in ns since 1970
-WRITE_DELAY_NS_MAX = 1_000_000_000
+NOTES = Path("/dev/shm")  # noqa: S108 -- a note has a random name, and is created exclusively
+LSN_BYTES = 8
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL
 
 
 class LastCommitNote:
-    """The note of the process that has this nonce.
-
-    Raises:
-        OSError: the lock file cannot be opened.
-    """
+    """The note of the process that has this nonce. It replaces the data folder's earlier notes."""
 
     def __init__(self, folder: Path, nonce: int) -> None:
-        self._file = os.open(folder / LOCK, os.O_WRONLY | os.O_CREAT, 0o600)
-        self._nonce = nonce
+        self._file: int | None = None
+        remove_notes(folder)
+        with suppress(OSError):
+            self._file = os.open(_path_of(folder, nonce), _CREATE, 0o600)
 
     def write(self, lsn: int) -> None:
         """Call after a commit is stored, and before anything else sees it. It cannot fail."""
+        if self._file is None:
+            return
         try:
-            os.pwrite(self._file, _NOTE.pack(self._nonce, lsn, time.time_ns()), 0)
+            os.pwrite(self._file, lsn.to_bytes(LSN_BYTES), 0)
         except OSError:
             with suppress(OSError):
-                os.ftruncate(self._file, 0)  # an outdated note could match a copy
+                os.ftruncate(self._file, 0)  # an outdated note could match a snapshot
 
     def close(self) -> None:
-        """Close the file. This does not release the lock, which has its own descriptor."""
-        os.close(self._file)
+        """Close the file, and leave the note for the next process."""
+        if self._file is not None:
+            os.close(self._file)
+            self._file = None
 
 
 def has_last_commit(folder: Path, life: LastProcess) -> bool:
     """Whether the note shows that a database has every commit of its last process."""
     try:
-        nonce, lsn, written_ns = _NOTE.unpack((folder / LOCK).read_bytes())
-        changed_ns = (folder / LOCK).stat().st_ctime_ns
-    except (OSError, struct.error):
+        note = _path_of(folder, life.nonce).read_bytes()
+    except OSError:
         return False
-    is_original = abs(changed_ns - written_ns) <= WRITE_DELAY_NS_MAX
-    return is_original and nonce == life.nonce and lsn <= life.lsn
+    return len(note) == LSN_BYTES and int.from_bytes(note) <= life.lsn
+
+
+def remove_notes(folder: Path) -> None:
+    """Remove the notes of all processes that used a data folder."""
+    for path in NOTES.glob(f"{_prefix_of(folder)}*"):
+        with suppress(OSError):
+            path.unlink()
+
+
+def _path_of(folder: Path, nonce: int) -> Path:
+    return NOTES / f"{_prefix_of(folder)}{nonce:x}"
+
+
+def _prefix_of(folder: Path) -> str:
+    return f"tallyring-{zlib.crc32(bytes(folder.resolve())):x}-"

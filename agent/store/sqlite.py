@@ -39,7 +39,7 @@ from agent.store.flush import SWEEP_ROWS, end_journal, recover
 from agent.store.identity import Identity, LastProcess
 from agent.store.journal import Changes, Journal, remove_unused
 from agent.store.key_index import KeyIndex
-from agent.store.last_commit import LastCommitNote
+from agent.store.last_commit import LastCommitNote, remove_notes
 from agent.store.lists.folder import ListFolder, lists_folder
 from agent.store.lists.marks import mark_unchanged
 from agent.store.lookup import columns_of
@@ -552,11 +552,7 @@ class SqliteStore:
         return boot
 
     def note_commits(self) -> None:
-        """Let the next process resume after a crash: see last_commit.py. Call once, after `begin`.
-
-        Raises:
-            OSError: the note cannot be opened.
-        """
+        """Let the next process resume after a crash: see last_commit.py. Call after `begin`."""
         self._last_commit = LastCommitNote(self.path.parent, self.view.state.boot.nonce)
         self._last_commit.write(self.view.state.lsn)
 
@@ -572,6 +568,7 @@ class SqliteStore:
             if self._journal is not None and not self._journal.segment.is_empty:
                 return
             self._db.execute("UPDATE state SET clean = 1")
+            remove_notes(self.path.parent)
             if self._journal is not None:
                 self._journal.segment.remove()
                 self._journal = None
@@ -589,7 +586,6 @@ class SqliteStore:
         with self._committing:
             if self._last_commit is not None:
                 self._last_commit.close()
-                self._last_commit = None
         self.lists.close()
         self._reader.close()
         self._tables.close()

@@ -29,6 +29,7 @@ import aiohttp
 
 from agent.errors import StoreError
 from agent.ranks.embedded import as_agent
+from agent.store.last_commit import remove_notes
 from agent.store.lock import locked, wait_for_flush
 from cluster.local_ring.agent import (
     AgentProcess,
@@ -343,6 +344,8 @@ class LocalRing:
                 await proxy.stop()
             if agent.name not in self._redis_urls:
                 await asyncio.to_thread(agent.end_valkey)
+            for database in agent.databases:
+                remove_notes(database.parent)
         if self._own_folder:
             shutil.rmtree(self.folder, ignore_errors=True)
         if failed is not None:
