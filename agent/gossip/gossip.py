@@ -112,17 +112,22 @@ class Gossip:
 
         A seed is retried until it has been reached, even if peers respond. Otherwise, agents that
         share a temporarily unreachable seed could find each other and remain a separate ring. After
-        that, all seeds are retried whenever no peer responds.
+        that, a seed is called while its agent does not respond at the recorded URL, because the
+        new URL may be at the end of a long log. All seeds are retried whenever no peer responds.
         """
         state = self._queue.state
         names = {peer.url: peer.name for peer in state.ring.peers_of(state.agent)}
         now = asyncio.get_running_loop().time()
-        isolated = not any(
-            link.last_success is not None and now - link.last_success < DOWN_S
+        responding = {
+            link.name
             for link in self._peers.links.values()
             if link.url in names
-        )
-        settled = set() if isolated else self._seeds.reached.keys() | self._seeds.without_shard
+            and link.last_success is not None
+            and now - link.last_success < DOWN_S
+        }
+        isolated, silent = not responding, {*names.values()} - responding
+        reached = {url for url, name in self._seeds.reached.items() if name not in silent}
+        settled = set() if isolated else reached | self._seeds.without_shard
         for url in self._seeds.urls - state.ring.former_urls() - settled:
             names.setdefault(url, "")
         me = state.ring.agents.get(state.agent)

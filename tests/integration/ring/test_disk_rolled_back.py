@@ -211,3 +211,46 @@ async def test_a_copy_of_a_running_agent_does_not_reuse_commits_that_no_peer_has
         await asyncio.to_thread(disks.roll_back, ring["a"], tmp_path / "later")
         await ring.start("a")
         await show(session, ring, {"m": 110})
+
+
+async def test_a_ring_that_moves_finds_the_new_url_at_the_end_of_a_long_log(
+    session: aiohttp.ClientSession,
+) -> None:
+    """Agent a has no seeds, and returns last. Each side needs many exchanges to catch up."""
+    settings = SETTINGS | {"ring": SETTINGS["ring"] | {"shards": 1}}
+    async with LocalRing(("a", "b", "c"), settings=settings) as ring:
+
+        async def knows_url(agent: str, of: str) -> bool:
+            member = await member_of(session, ring[agent], of)
+            return member is not None and member["url"] == ring[of].url
+
+        async def write_many(name: str) -> dict[str, int]:
+            totals = {f"{name}{number}": 1 for number in range(300)}
+            entries = [{"member": member, "add": 1} for member in totals]
+            await send(session, ring[name], "POST", "/v1/boards/b/entries", {"entries": entries})
+            return totals
+
+        async def c_has_them() -> bool:
+            return await scores(session, ring["c"]) == only_b
+
+        await define(session, ring, SUM)
+        await all_met(session, ring)
+        await ring.stop("a")
+        only_b = await write_many("b")
+        await eventually(c_has_them)
+        await asyncio.gather(ring.stop("b"), ring.stop("c"))
+        await ring.start("a")
+        only_a = await write_many("a")
+        await ring.stop("a")
+
+        for name in "abc":
+            _move(ring, name, free_port())
+            ring.change(name, "gossip", "chunk_rows_max", 1)
+            ring.change(name, "gossip", "exchange_budget_s", 0.001)
+        ring.change("b", "ring", "seeds", [ring["a"].url])
+        ring.change("c", "ring", "seeds", [ring["a"].url, ring["b"].url])
+        await asyncio.gather(ring.start("b"), ring.start("c"))
+        await eventually(lambda: knows_url("b", of="c"))
+        await eventually(lambda: knows_url("c", of="b"))
+        await ring.start("a")
+        await show(session, ring, only_a | only_b)
