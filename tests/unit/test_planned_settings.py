@@ -33,7 +33,7 @@ def test_small_game_needs_an_external_redis_only_for_a_second_machine():
 
 
 def test_readers_have_room_for_forwarded_writes():
-    planned = plan("600k")
+    planned = plan("400k")
     assert (planned["reader_processes"], planned["settings"]["agent.readers"]) == (1, 2)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from dataclasses import fields, replace
 from random import Random
@@ -72,7 +73,7 @@ def test_the_published_costs_and_limits_are_those_of_the_plan():
         (costs.reader_estimate_us, costs.redis_estimate_us),
         (costs.reader_cluster_us, costs.redis_cluster_us),
     ):
-        assert f"| {reader_us:.0f} µs | {redis_us:.0f} µs |" in text
+        assert f"| {reader_us:,.0f} µs | {redis_us:,.0f} µs |" in text
     sharded = "shard_result", "shard_call", "flush", "receiver_result", "receiver_call"
     for name in ("result", "merge", "read", *sharded):
         assert f"| {getattr(costs, f'{name}_us'):,.0f} µs |" in text
@@ -118,11 +119,11 @@ def test_shards_share_the_sort_and_the_rebuild_but_not_the_list():
     )
     one, many = (size_of(Workload(n, estimates=True), costs) for n in (500_000, 25_000_000))
     assert (one.shards, one.day_certification_s, one.season_certification_s) == (1, 21, 84)
-    assert (many.shards, many.day_certification_s) == (32, 25 * 11)
-    assert (one.rebuild_s, many.rebuild_s) == (25 * 8, 313)  # 25 retained scores per player
-    assert (one.open_rebuild_s, many.open_rebuild_s) == (7 * 8, 88)  # 7 are in open windows
+    assert (many.shards, many.day_certification_s) == (64, 263)  # 25 * (32 / 64 + 10)
+    assert (one.rebuild_s, many.rebuild_s) == (25 * 8, 157)  # 25 retained scores per player
+    assert (one.open_rebuild_s, many.open_rebuild_s) == (7 * 8, 44)  # 7 are in open windows
     slow_redis = size_of(Workload(25_000_000, estimates=True), replace(costs, rebuild_redis_us=16))
-    assert slow_redis.rebuild_s == 25 * 25 * 16 // slow_redis.redis_primaries
+    assert slow_redis.rebuild_s == math.ceil(25 * 25 * 16 / slow_redis.redis_primaries)
     printed = CliRunner().invoke(size, ["--players", "25M"]).output
     assert re.search(r"certification of a day +\d+ min", printed)
     assert re.search(r"rebuild of an empty Redis +\d+ min", printed)
