@@ -3,7 +3,7 @@
 import socket
 import ssl
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -29,7 +29,8 @@ def server(*parts, hangs=False):
             for part in parts:
                 connection.sendall(part)
             if not hangs:
-                connection.shutdown(socket.SHUT_WR)
+                with suppress(OSError):  # a client that rejects the response resets the connection
+                    connection.shutdown(socket.SHUT_WR)
             finished.wait()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
